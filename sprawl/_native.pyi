@@ -440,6 +440,10 @@ class KeyQuery:
         """Find only the records that were appended at this time or later."""
 
     @property
+    def since_ns(self) -> int:
+        """The earliest append time of a match."""
+
+    @property
     def first(self) -> bytes:
         """The first possible match, encoded like the suffix of an index key."""
 
@@ -453,6 +457,24 @@ class KeyQuery:
 
     def find_in(self, value: _Buffer) -> tuple[list[tuple[int, int, int]], bool]:
         """Return a value's matches, and whether the next one may have more. Raises LogDamaged."""
+
+type _Tally = tuple[int, int, int, int, tuple[int, int, int]]
+
+@final
+class FailureCounter:
+    """Counts the failures of tasks in the key index, by task and by group of errors."""
+
+    def query(self, task: str | None, since_ns: int) -> KeyQuery:
+        """Return a query whose matches are added to this counter, instead of being returned."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether ``FAILURE_GROUPS_MAX`` has kept a task or an error from being counted."""
+
+    def top(
+        self, tasks_max: int, errors_max: int
+    ) -> tuple[list[tuple[int, _Tally, list[tuple[int, _Tally]]]], int]:
+        """Return the hash, total and errors of the most failed tasks, and the number of the others."""
 
 @final
 class UnindexedKeys:
@@ -1802,6 +1824,9 @@ class LogJobs:
         self, id: str, patterns: Sequence[str] | None, places: Sequence[tuple[int, int, int]]
     ) -> JobSearch:
         """Prepare a search in the index and at ``places``, for the jobs of matching topics."""
+
+    def failure_counter(self, partition_ids: list[tuple[int, int]]) -> FailureCounter:
+        """Return a counter for the records that these partitions of histories have now."""
 
     def record_generated_keys(self) -> None:
         """Let history records have the hash of a generated key, with which a publisher proves its job."""
@@ -3473,7 +3498,7 @@ class Subscription:
 
     def delivered_job(
         self, position: tuple[int, int, int]
-    ) -> tuple[int, str | None, str | None, int] | None:
+    ) -> tuple[int, str | None, str | None, int, str | None] | None:
         """Return the fields of a ``DeliveredJob``, if a delivery has copied them for the history."""
 
     def remove_outcomes(self, pending: PendingOutcomes) -> None:
@@ -3698,13 +3723,13 @@ class Subscription:
 
     def list_messages(
         self,
-        wanted: tuple[str | None, bytes | None],
+        wanted: tuple[str | None, bytes | None, str | None],
         start: tuple[int, int, int],
         count_max: int,
         page: Page | None,
         now_ns: int,
     ) -> ListingStep:
-        """List the unsettled messages with a (state, key) from ``start`` on, in one bounded step."""
+        """List the unsettled messages with a (state, key, task) from ``start`` on, in one step."""
 
     def locate_delays(self, page: Page | None) -> tuple[bool, ReadRequest | None]:
         """Search for restored delayed messages. Return whether that is done, and a needed page."""
@@ -3789,6 +3814,11 @@ class Subscription:
 
         A histogram is a count for each of ``JOB_BOUNDS_MS``, one for the rest, and the sum in ns.
         """
+
+    def take_task_stats(
+        self,
+    ) -> list[tuple[str, list[int], tuple[list[int], int], bool, bool, bool]]:
+        """Return the fields of a ``TaskCounts`` for each task that was active since the last call."""
 
     def take_counts(self) -> list[int]:
         """Return the counter increments since the last call.

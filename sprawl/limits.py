@@ -101,6 +101,8 @@ PULL_MESSAGES_DEFAULT: Final = 100
 PULL_BYTES_DEFAULT: Final = 1_048_576
 LEASE_S_MAX: Final = 43_200
 REASON_LENGTH_MAX: Final = 1_024
+TASK_NAME_BYTES_MAX: Final = 255
+FAILURE_GROUPS_MAX: Final = 100_000
 JOB_PROGRESS_BYTES_MAX: Final = 1_024
 JOB_PROGRESS_PARTITION_BYTES_MAX: Final = 4_194_304
 JOB_PROGRESS_NODE_BYTES_MAX: Final = 67_108_864
@@ -343,6 +345,18 @@ TOPIC_NAMES_LISTED_MAX: Final = 1_000
 # subscription takes over a label.
 SUBSCRIPTION_SERIES_MAX: Final = 500
 SUBSCRIPTION_SERIES_AGE_S: Final = 60
+# Tasks with their own metric series on a node, and in one subscription. The rest count as `(other)`.
+TASK_SERIES_MAX: Final = 500
+SUBSCRIPTION_TASK_SERIES_MAX: Final = 100
+# At those limits, the time without an outcome after which a task loses its series.
+TASK_SERIES_IDLE_S: Final = 3_600
+# Tasks in a report of failures.
+FAILURE_TASKS_MAX: Final = 100
+# Errors of each task in that report, and in a report about one task.
+FAILURE_ERRORS_MAX: Final = 5
+FAILURE_TASK_ERRORS_MAX: Final = 50
+# Time that a node may spend counting failures for a report, and separately reading their errors.
+FAILURE_SEARCH_S_MAX: Final = 10
 # Interval between the samples of `/v1/activity`.
 ACTIVITY_STEP_S: Final = 5
 # Samples that a node keeps of each series of `/v1/activity`.
@@ -546,6 +560,8 @@ WORKER_LISTED_S: Final = 300
 DIAGNOSIS_STALL_S: Final = 60
 # How long lost messages and failed deliveries stay in a diagnosis.
 DIAGNOSIS_RECENT_S: Final = 900
+# How long a task stays in a diagnosis after a worker has last returned it as unknown.
+UNKNOWN_TASK_S: Final = 60
 # Time after which a node ends its part of a page of `/v1/diagnoses`.
 DIAGNOSIS_PAGE_S: Final = 1
 # Percentage of a node's disk limit for the records of all histories; the oldest are then evicted.

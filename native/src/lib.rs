@@ -76,7 +76,7 @@ mod _native {
     #[pymodule_export]
     use super::kafka_metadata::{KafkaMetadataResponse, KafkaPlacement};
     #[pymodule_export]
-    use super::key_query::{KeyQuery, UnindexedKeys};
+    use super::key_query::{FailureCounter, KeyQuery, UnindexedKeys};
     #[pymodule_export]
     use super::log_files::{ExtentReader, ExtentWriter, LogFiles};
     #[pymodule_export]

@@ -243,6 +243,7 @@ named_tuples! {
         is_complete: bool,
         previews: Vec<(Vec<u8>, usize)>,
         ids: Vec<(Option<String>, Option<String>)>,
+        tasks: Vec<Option<String>>,
     }
 
     DeliverySummary {

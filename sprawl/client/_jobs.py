@@ -16,6 +16,7 @@ class MessageSummary(JsonRecord, frozen=True):
             ``cancelled``.
         job_id: The id of the job's original message. It differs from ``id`` for a redriven copy.
         publisher_id: The id that its publisher chose, if any.
+        task: The name of its task, if it is one.
         ended: When it finished.
         reason: A description for people. Its wording may change.
         attempts: Delivery attempts so far.
@@ -50,6 +51,7 @@ class MessageSummary(JsonRecord, frozen=True):
     publisher_id: str | None = None
     ended: str | None = None
     job_id: str | None = None
+    task: str | None = None
 
 
 class MessagePage(JsonRecord, frozen=True):

@@ -29,7 +29,7 @@ class JobOptions(TypedDict, total=False):
         topic: Topic of the original message.
         key: Message key.
         cause: Why the message was dead-lettered.
-        headers: Header values, which may include ``dead-letter-reason``.
+        headers: Header values, which may include ``dead-letter-reason`` or ``sprawl-task``.
         limit: Maximum number of dead letters.
         rate: Maximum dead letters per second.
     """
@@ -82,17 +82,21 @@ class DeadLetters:
         self._caller = caller
         self._path = path_of(subscription)
 
-    async def list(self, from_: str = "earliest") -> AsyncIterator[Message]:
+    async def list(
+        self, from_: str = "earliest", *, task: str | None = None
+    ) -> AsyncIterator[Message]:
         """List the dead letters that were neither redriven nor purged.
 
         Args:
             from_: Start position, as in ``Client.read``.
+            task: List only the dead letters of this task.
 
         Yields:
             Messages as they are stored in the dead-letter topic, without decryption.
         """
+        filters = {} if task is None else {"task": task}
         while True:
-            query = urlencode({"from": from_, "limit": _PAGE_MESSAGES})
+            query = urlencode({"from": from_, "limit": _PAGE_MESSAGES, **filters})
             page = await self._call(Request("GET", f"{self._path}/dead-letters?{query}"), _Page)
             for wire in page.messages:
                 yield Message(**members_of(wire, page.topic))

@@ -67,6 +67,7 @@ class Explanation(JsonRecord, frozen=True):
         tier: The fastest tier that has it: ``memory``, ``disk`` or ``cloud``. It is ``removed`` if
             only a dead letter or the history is left.
         publisher_id: The id that its publisher chose, if any.
+        task: The name of its task, if it is one.
         isr: The replicas that are in sync.
         expires: When it is removed, or None if it has neither a TTL nor an age limit.
         expires_by: ``ttl``, ``retention`` or ``acknowledgement``.
@@ -94,6 +95,7 @@ class Explanation(JsonRecord, frozen=True):
     expects_reply: bool = False
     hidden_by: str | None = None
     publisher_id: str | None = None
+    task: str | None = None
 
 
 async def explain_message(

@@ -43,6 +43,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
     Attributes:
         id: The broker's id of the job's message.
         publisher_id: The id that its publisher chose, if any.
+        task: The name of its task, if it is one.
         subscription: None if no subscription reads the topic, or the caller may not see it.
         state: As in ``DeliveryExplanation``.
         reason: A description for people. Its wording may change.
@@ -64,6 +65,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
 
     id: str
     publisher_id: str | None = None
+    task: str | None = None
     topic: str | None
     key: str | None = None
     published: str

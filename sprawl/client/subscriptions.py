@@ -272,7 +272,12 @@ class Subscriptions:
                 yield subscription
 
     async def messages(
-        self, name: str, *, state: str | None = None, key: str | None = None
+        self,
+        name: str,
+        *,
+        state: str | None = None,
+        key: str | None = None,
+        task: str | None = None,
     ) -> AsyncIterator[MessageSummary]:
         """List a subscription's jobs without leasing them, fetching pages as needed.
 
@@ -282,6 +287,7 @@ class Subscriptions:
                 ``acknowledged``, ``cancelled`` or ``all``. The default is ``all`` with ``key``, and
                 otherwise the unsettled jobs.
             key: Only the jobs with this message key.
+            task: Only the jobs of this task.
 
         Yields:
             Unsettled jobs by partition and offset, and then the finished ones in the history.
@@ -290,7 +296,7 @@ class Subscriptions:
             NotFound: The subscription does not exist.
         """
         call, path = self._caller.call_alone, f"{path_of(name)}/messages"
-        query = {"state": state, "key": key}
+        query = {"state": state, "key": key, "task": task}
         async for page in list_pages(call, path, query, MessagePage, "message"):
             for message in page.messages:
                 yield message

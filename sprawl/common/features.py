@@ -35,6 +35,8 @@ class Feature(IntEnum):
     """SQS queues enforce a redrive allow policy, and FIFO queues a delay."""
     STEPS = 14
     """A subscription stores the steps, signals and output of its jobs in a private topic."""
+    TASK_NAMES = 14
+    """Queued outcomes and history records name their task, and peers count and filter by it."""
 
 
 SUPPORTED_FEATURE_LEVEL: Final = BASE_FEATURE_LEVEL + 1

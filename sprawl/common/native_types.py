@@ -274,6 +274,7 @@ class ListingStep(NamedTuple):
     """The start and the size of each record's value."""
     ids: list[tuple[str | None, str | None]]
     """The id that each record's publisher chose and, for a redriven copy, the original's id."""
+    tasks: list[str | None]
 
 
 class DeliverySummary(NamedTuple):

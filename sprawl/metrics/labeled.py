@@ -1,6 +1,6 @@
 """The metrics with a label, such as ``topic``, ``subscription``, ``limit`` or ``name``."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -9,9 +9,12 @@ from sprawl.background.supervisor import Supervisor
 from sprawl.metrics.registry import Family, Metric, Sample
 
 OTHER: Final = "(other)"
-"""The label of all topics or subscriptions beyond the limit. It is not a valid name."""
+"""The label of all topics, subscriptions or tasks beyond the limit. It is not a valid name."""
 
 _JOB_BOUND_LABELS: Final = (*(repr(bound_ms / 1000) for bound_ms in JOB_BOUNDS_MS), "+Inf")
+_OUTCOME_LABELS: Final = ("acknowledged", "failed", "expired", "dead", "cancelled")
+
+type _Labels = tuple[tuple[str, str], ...]
 
 
 class Durations(NamedTuple):
@@ -25,6 +28,14 @@ class Durations(NamedTuple):
         return Durations(
             tuple(map(sum, zip(self.counts, counts, strict=True))), self.sum_ns + sum_ns
         )
+
+
+class TaskValues(NamedTuple):
+    """A task's count of each outcome, the durations of its attempts, and its last outcome's time."""
+
+    outcomes: Sequence[int] = (0,) * len(_OUTCOME_LABELS)
+    durations: Durations = Durations()
+    active_ns: int = 0
 
 
 class SubscriptionValues(NamedTuple):
@@ -44,6 +55,7 @@ class SubscriptionValues(NamedTuple):
     stalled_s: float
     waits: Durations
     durations: Durations
+    tasks: Mapping[str, TaskValues] = {}
 
 
 class GroupValues(NamedTuple):
@@ -163,6 +175,18 @@ _JOB_DURATION: Final = Metric(
     "time from a delivery to its ack, nack or term, by subscription",
     "seconds",
 )
+_TASK_OUTCOMES: Final = Metric(
+    "sprawl_task_outcomes",
+    "counter",
+    "ended attempts (acknowledged, failed, expired) and jobs (dead, cancelled), "
+    "by subscription, task and outcome",
+)
+_TASK_DURATION: Final = Metric(
+    "sprawl_task_duration_seconds",
+    "histogram",
+    "time from a delivery to its ack, nack or term, by subscription and task",
+    "seconds",
+)
 _REPLICATION_LAG: Final = Metric(
     "sprawl_replication_lag_entries",
     "gauge",
@@ -241,11 +265,23 @@ def labeled_families(
 ) -> Iterator[Family]:
     """Yield the labeled families. ``topics`` maps a name to its message and byte counts."""
     yield from _families(_TOPIC_METRICS, "topic", topics)
-    numbers = {name: row[:-2] for name, row in subscriptions.items()}
+    numbers = {name: row[:-3] for name, row in subscriptions.items()}
     yield from _families(_SUBSCRIPTION_METRICS, "subscription", numbers)
-    yield _histogram_family(_JOB_WAIT, {name: row.waits for name, row in subscriptions.items()})
-    durations = {name: row.durations for name, row in subscriptions.items()}
-    yield _histogram_family(_JOB_DURATION, durations)
+    labeled = [((("subscription", name),), row) for name, row in subscriptions.items()]
+    yield _histogram_family(_JOB_WAIT, ((labels, row.waits) for labels, row in labeled))
+    yield _histogram_family(_JOB_DURATION, ((labels, row.durations) for labels, row in labeled))
+    tasks = [
+        ((*labels, ("task", name)), one)
+        for labels, row in labeled
+        for name, one in row.tasks.items()
+    ]
+    outcomes = (
+        Sample("_total", (*labels, ("outcome", outcome)), count)
+        for labels, one in tasks
+        for outcome, count in zip(_OUTCOME_LABELS, one.outcomes, strict=True)
+    )
+    yield Family(_TASK_OUTCOMES, tuple(outcomes))
+    yield _histogram_family(_TASK_DURATION, ((labels, one.durations) for labels, one in tasks))
     yield from _families(_GROUP_METRICS, "group", groups)
     lags = {node_id: (entries,) for node_id, entries in follower_lags.items()}
     yield from _families((_REPLICATION_LAG,), "follower", lags)
@@ -255,15 +291,16 @@ def labeled_families(
     yield from _families((_CERTIFICATE_EXPIRY,), "certificate", expiries)
 
 
-def _histogram_family(metric: Metric, rows: Mapping[str, Durations]) -> Family:
-    """Return a histogram by subscription. Empty ones are left out, because each has many series."""
+def _histogram_family(metric: Metric, rows: Iterable[tuple[_Labels, Durations]]) -> Family:
+    """Return a family of histograms. Empty ones are left out, because each has many series."""
     samples: list[Sample] = []
-    for name, (counts, sum_ns) in rows.items():
+    for labels, (counts, sum_ns) in rows:
         if total := sum(counts):
-            label = ("subscription", name)
             buckets = zip(_JOB_BOUND_LABELS, accumulate(counts), strict=True)
-            samples += (Sample("_bucket", (label, ("le", bound)), seen) for bound, seen in buckets)
-            samples += Sample("_count", (label,), total), Sample("_sum", (label,), sum_ns / 1e9)
+            samples += (
+                Sample("_bucket", (*labels, ("le", bound)), seen) for bound, seen in buckets
+            )
+            samples += Sample("_count", labels, total), Sample("_sum", labels, sum_ns / 1e9)
     return Family(metric, tuple(samples))
 
 

@@ -10,6 +10,7 @@ from sprawl import outbox
 from sprawl.client._values import TextLike
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.encryption import Encryption
+from sprawl.client.job_ids import TASK_HEADER
 from sprawl.client.job_status import JobStatus
 from sprawl.client.job_steps import OutputEvent
 from sprawl.client.job_timeline import TimelineEntry
@@ -20,7 +21,7 @@ from sprawl.client.validation import to_bytes
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import Conflict, Expired, NotAllowed, NotFound
 from sprawl.tasks.steps.connection import StepConnection
-from sprawl.tasks.submission import TASK_HEADER, Submission
+from sprawl.tasks.submission import Submission
 
 QUEUE_OPTIONS: Final[SubscriptionOptions] = {
     "history": True,

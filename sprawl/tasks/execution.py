@@ -8,6 +8,7 @@ from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, NamedTuple
 
 from sprawl.client._logging import get_logger
+from sprawl.client.job_ids import TASK_HEADER
 from sprawl.client.lease import LeasedMessage, reason_of
 from sprawl.client.outputs import UnencodableResult
 from sprawl.client.stopping import JobStopped, is_stop
@@ -18,7 +19,6 @@ from sprawl.tasks.schedules import schedule_of
 from sprawl.tasks.signature import InvalidArguments, encode_losslessly
 from sprawl.tasks.steps.children import RESUME_TASK, notify_parent, parent_of
 from sprawl.tasks.steps.protocol import StepBroker
-from sprawl.tasks.submission import TASK_HEADER
 from sprawl.tasks.task import AnyTask
 
 _log: Final = get_logger("sprawl.tasks")

@@ -6,11 +6,11 @@ from typing import Any, Final, NamedTuple, TypedDict
 
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.durations import Seconds
+from sprawl.client.job_ids import TASK_HEADER
 from sprawl.client.message import Outgoing
 from sprawl.client.validation import metadata_size, to_bytes
 from sprawl.errors import invalid_parameter
 
-TASK_HEADER: Final = "sprawl-task"
 PRIORITY_HEADER: Final = "sprawl-priority"
 
 

@@ -12,13 +12,14 @@ from sprawl.client.codec import headers_of
 from sprawl.client.delay import with_delay
 from sprawl.client.durations import to_seconds
 from sprawl.client.explain import Attempt
+from sprawl.client.job_ids import TASK_HEADER
 from sprawl.client.job_status import JobStatus
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.replacement import replacement_headers
 from sprawl.client.validation import check_payload, to_bytes
 from sprawl.errors import Conflict, NotFound, invalid_parameter
 from sprawl.tasks.broker import JobRef
-from sprawl.tasks.submission import PRIORITY_HEADER, TASK_HEADER, Submission
+from sprawl.tasks.submission import PRIORITY_HEADER, Submission
 from sprawl.testing.jobs import AsyncFakeJob
 from sprawl.util.step_log import StepLog
 

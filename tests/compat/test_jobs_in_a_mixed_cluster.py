@@ -17,6 +17,10 @@ from tests.compat.versions import (
     until_healthy,
 )
 from tests.support.api.job_history import HistoryQueue
+from tests.support.api.task_queue import TaskQueue, summary
+from tests.support.api.upgrades import finalize
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
 
 pytestmark = [
     pytest.mark.long,
@@ -42,6 +46,44 @@ def _run_job(node, other, name):
         assert client.status(job_id).id == receipt.id
         queue.settle("ack", queue.pull(), outputs=[{"json": name}])
         assert [one.result() for one in waits] == [name, name]
+
+
+def _fail_task(node, name):
+    """Fail a task and list it. Its history record must have the format of the previous release."""
+    with httpx.Client(base_url=node.url, timeout=60) as http, Client(node.url) as client:
+        queue = TaskQueue(http, name)
+        (job_id,) = queue.fail("charge", "Declined")
+        assert [(one["error"], one.get("task")) for one in queue.records(1)] == [("Declined", None)]
+        assert [one.id for one in client.subscriptions().messages(name)] == [job_id]
+        assert client.status(job_id).error == "Declined"
+
+
+def test_tasks_are_reported_once_the_upgrade_is_finalized(release, tmp_path):
+    with closing(ReleaseNodes(tmp_path, release)) as nodes:
+        for number in range(3):
+            nodes.make(f"n{number}", *nodes.all[:1]).spawn()
+        cluster = list(nodes.all)
+        until_healthy(cluster)
+        restart_with(CURRENT, cluster[0], cluster)
+        for number in range(2 * _QUEUES_COUNT):
+            _fail_task(cluster[number % 2], f"tasks-{number}")
+        assert "finalize the upgrade" in ctl(cluster[0], "task", "failures").stderr
+        for node in cluster[1:]:
+            restart_with(CURRENT, node, cluster)
+        _fail_task(cluster[0], "late")
+        finalize(cluster[0])
+        with httpx.Client(base_url=cluster[0].url, timeout=60) as http:
+            until(
+                lambda: all(httpx.get(f"{one.url}/v1/task-failures").is_success for one in cluster)
+            )
+            queue = TaskQueue(http, "late")
+            queue.fail("charge", "Recorded")
+            found = until(lambda: (found := queue.report())["tasks"] and found)
+            assert (summary(found), found["complete"]) == (
+                [("charge", [("Recorded", 1, 0, 0)])],
+                False,
+            )
+        assert_understood(cluster)
 
 
 def test_waits_end_through_nodes_of_both_versions(release, tmp_path):

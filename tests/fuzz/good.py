@@ -16,6 +16,7 @@ from kio.index import load_request_schema
 from msgspec import structs
 
 from sprawl.broker.operation_table.job_history import ListHistoryOfKey
+from sprawl.broker.operation_table.task_failures import CountFailures
 from sprawl.broker.operations.requests import job_batches, sqs_queues, subscriptions
 from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.idempotency_keys import (
@@ -305,6 +306,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         PutReplies("orders", [("0" * 64, b'{"json":1}')], "shop"),
         PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
         ListHistoryOfKey("ocr.history", 0, b"doc-7", 5, 100),
+        CountFailures([0, 7], 1_800_000_000 * 10**9, "shop.default", "charge"),
         PurgeHistory("ocr.history", 0, 77),
         CheckCancelled(9, (77, 1), 5, 2),
         FindForeignJobs(9, (77, 1), [5], "app"),

@@ -113,6 +113,56 @@ def confirmed_ack_has_one_record(
     assert queue.call("GET", _SUBSCRIPTION)["history_dropped"] == 0
 
 
+def failures_of_tasks_are_counted_once(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
+    """Through crashes, a report that claims to be complete has the failures in the history."""
+    queue = _Queue(nodes, count, history=True, order="none", max_attempts=3, retry=[0])
+    deployment, choices = queue.deployment, random.Random(count)
+
+    def reported() -> Counter[tuple[str, str, str]] | None:
+        found = queue.call("GET", "/v1/task-failures")
+        counts = {
+            (task["task"], (error["error"] or "").partition(":")[0], outcome): error[outcome]
+            for task in found["tasks"]
+            for error in task["errors"]
+            for outcome in ("failed", "expired", "dead")
+        }
+        return +Counter(counts) if found["complete"] else None
+
+    def recorded() -> Counter[tuple[str, str, str]]:
+        records = (
+            json.loads(one["payload"]) for one in deployment.read_all(f"{_HISTORY}/messages")
+        )
+        return Counter(
+            (one["task"], one.get("error", "").partition(":")[0], one["outcome"])
+            for one in records
+            if one["outcome"] != "acknowledged"
+        )
+
+    nacks_count, earlier = 0, Counter[tuple[str, str, str]]()
+    for number, delay_s in enumerate(_CRASH_DELAYS_S):
+        for task in ("charge", "mail"):
+            queue.publish(4, **{"Sprawl-Header-sprawl-task": task})
+        jobs = queue.pull() + queue.pull()
+        # The other leases outlive the crash, and then expire.
+        for job in jobs[1:]:
+            reason = f"{choices.choice(('Timeout', 'Declined'))}: {job['payload']}"
+            body = {"ack_ids": [job["ack_id"]], "reason": reason}
+            nacks_count += queue.call("POST", f"{_SUBSCRIPTION}:nack", body)["results"] == ["ok"]
+        time.sleep(delay_s)
+        deployment.stop(deployment.nodes[number % count], is_graceful=False)
+        if deployment.running:
+            assert (found := reported()) is None or found >= earlier, (found, earlier)
+        deployment.start_stopped()
+        time.sleep(40)
+        assert reported() == (earlier := recorded())
+    assert sum(count for key, count in recorded().items() if key[2] == "failed") == nacks_count
+    assert {key[2] for key in recorded()} == {"failed", "expired", "dead"}
+    if count > 1:
+        for node in deployment.nodes[1:]:
+            deployment.stop(node, is_graceful=False)
+        assert reported() is None
+
+
 def edit_during_a_failover_repeats_no_record(nodes: SimulatedNodes, _: Path) -> None:
     """An edit removes another topic while acks arrive, and a node is isolated or stops."""
     queue, choices = _Queue(nodes, 4, history=True), random.Random(0)
@@ -221,6 +271,8 @@ HISTORY_SCENARIOS: Final = {
     "history_survives_failovers": partial(confirmed_ack_has_one_record, count=4),
     "history_survives_long_outages": partial(confirmed_ack_has_one_record, count=3, outage_s=900),
     "history_survives_edits_during_failovers": edit_during_a_failover_repeats_no_record,
+    "task_failures_survive_crashes": partial(failures_of_tasks_are_counted_once, count=1),
+    "task_failures_survive_failovers": partial(failures_of_tasks_are_counted_once, count=4),
     "history_overflow_is_reported": history_overflow_is_reported,
     "reply_in_an_ack_survives_crashes": partial(reply_in_an_ack_survives_crashes, count=1),
     "reply_in_an_ack_survives_failovers": partial(reply_in_an_ack_survives_crashes, count=4),

@@ -48,6 +48,8 @@ export interface JobStatus extends Delivery {
   id: string;
   /** The id that its publisher chose. */
   publisher_id: string | null;
+  /** The name of its task, if it is one. */
+  task?: string | null;
   /** Null for a job batch that has not published a final job. */
   topic: string | null;
   key: string | null;
@@ -98,6 +100,7 @@ export interface TimelinePage {
 export interface Explanation {
   id: string;
   publisher_id: string | null;
+  task?: string | null;
   topic: string;
   timestamp: string;
   tier: "memory" | "disk" | "cloud" | "removed";

@@ -36,6 +36,8 @@ export interface JobInfo {
   payload_bytes?: number;
   /** The id that its publisher chose, if any. */
   publisher_id?: string | null;
+  /** The name of its task, if it is one. */
+  task?: string | null;
   /** When the job finished. */
   ended?: string;
 }

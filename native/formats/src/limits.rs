@@ -200,6 +200,10 @@ pub const PULL_BYTES_DEFAULT: usize = 1024 * 1024;
 pub const LEASE_S_MAX: u32 = 12 * 3_600;
 /// Characters of a nack or term reason; longer ones are truncated.
 pub const REASON_LENGTH_MAX: usize = 1_024;
+/// Bytes of a task's name. A job with a longer `sprawl-task` header is not shown as a task.
+pub const TASK_NAME_BYTES_MAX: usize = 255;
+/// Pairs of a task and an error that one node counts for a report of failures.
+pub const FAILURE_GROUPS_MAX: usize = 100_000;
 /// Bytes of a running job's progress value, as JSON.
 pub const JOB_PROGRESS_BYTES_MAX: usize = 1_024;
 /// Bytes of progress values that a subscription keeps for one partition; further jobs show none.

@@ -2,6 +2,7 @@
 use super::LogJobs;
 use crate::disk::corrupt;
 use crate::errors::to_py;
+use crate::key_query::FailureCounter;
 use crate::named_tuples::ReadRequest;
 use crate::reader::{Page, read_request};
 use crate::slice::View;
@@ -95,6 +96,7 @@ impl JobSearch {
                 record.publisher.into_bound_py_any(py)?,
                 record.key_hash.into_bound_py_any(py)?,
                 record.hidden_by.map(sprawl_core::edge::HidingTransaction::name).into_bound_py_any(py)?,
+                record.task.into_bound_py_any(py)?,
             ];
             class.call1(PyTuple::new(py, fields)?)
         };
@@ -148,6 +150,11 @@ impl LogJobs {
     fn search(&self, id: &str, patterns: Option<Vec<String>>, places: Vec<Place>) -> JobSearch {
         let search = jobs::JobSearch::new(&self.lock().edge.log, id.as_bytes(), patterns, &places);
         JobSearch { state: Arc::clone(&self.state), inner: Mutex::new(search) }
+    }
+
+    fn failure_counter(&self, partition_ids: Vec<(u64, u16)>) -> FailureCounter {
+        let counter = jobs::FailureCounter::new(&self.lock().edge.log, &partition_ids);
+        FailureCounter { inner: Arc::new(Mutex::new(counter)) }
     }
 
     fn record_generated_keys(&self) {

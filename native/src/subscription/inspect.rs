@@ -64,19 +64,21 @@ impl Subscription {
 
     fn list_messages(
         &self,
-        wanted: (Option<String>, Option<Vec<u8>>),
+        wanted: (Option<String>, Option<Vec<u8>>, Option<String>),
         start: (u64, u16, u64),
         count_max: usize,
         page: Option<&Page>,
         now_ns: i64,
     ) -> PyResult<ListingStep> {
         let (state, key) = (wanted.0.as_deref().map(parse_state).transpose()?, wanted.1.as_deref());
-        let request = ListRequest { key, state, start: ((start.0, start.1), start.2), count_max, now_ns };
+        let (task, start) = (wanted.2.as_deref(), ((start.0, start.1), start.2));
+        let request = ListRequest { key, task, state, start, count_max, now_ns };
         let inner = self.engine.get().lock();
         let subscription = &*self.lock();
         let mut step = subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));
         let previews = step.records.iter_mut().map(|record| std::mem::take(&mut record.preview)).collect();
         let ids = step.records.iter_mut().map(|it| (it.publisher_id.take(), it.origin_id.take())).collect();
+        let tasks = step.records.iter_mut().map(|record| record.task.take()).collect();
         let records = step.records.into_iter().map(|record| ListedRecord {
             state: record_state(record.position, record.state, subscription),
             topic: record.topic,
@@ -90,6 +92,7 @@ impl Subscription {
             is_complete: !step.is_partial,
             previews,
             ids,
+            tasks,
         })
     }
 

@@ -13,6 +13,9 @@ use sprawl_core::job_batches::report::Reports;
 const STEP_COUNT_MAX: usize = 4_096;
 const STEP_BYTES_MAX: usize = 1024 * 1024;
 
+/// The fields of the class in `sprawl/delivery/rpc/messages.py`.
+type DeliveredJob = (i64, Option<String>, Option<String>, u64, Option<String>);
+
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct PendingOutcomes {
     inner: outcomes::PendingOutcomes,
@@ -85,11 +88,12 @@ impl Subscription {
         })
     }
 
-    fn delivered_job(&self, position: (u64, u16, u64)) -> Option<(i64, Option<String>, Option<String>, u64)> {
+    fn delivered_job(&self, position: (u64, u16, u64)) -> Option<DeliveredJob> {
         let state = self.lock();
         let job = state.partitions.delivered_job((position.0, position.1), position.2)?;
         let text = |bytes: &[u8]| str::from_utf8(bytes).ok().map(str::to_owned);
-        Some((job.append_ns, text(job.id).filter(|id| !id.is_empty()), job.key.and_then(text), job.publisher))
+        let [id, task] = [job.id, job.task].map(|it| text(it).filter(|it| !it.is_empty()));
+        Some((job.append_ns, id, job.key.and_then(text), job.publisher, task))
     }
 
     fn remove_outcomes(&self, pending: &PendingOutcomes) {

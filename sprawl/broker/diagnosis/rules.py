@@ -4,6 +4,7 @@ A condition that healthy queues also pass through is ``info`` until it has laste
 ``DIAGNOSIS_STALL_S``. The first warning in ``_RULES`` is the diagnosis, or else the first ``info``.
 """
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -32,6 +33,10 @@ _LONG_LEASES_MIN: Final = 4
 # The age from which a long lease is a warning although it holds up nothing.
 _HUNG_S: Final = 900
 _ERROR_LENGTH_MAX: Final = 120
+# More than the delay with which a worker returns an unknown task.
+_RETURN_GAP_S: Final = 10
+# A publisher chooses a task's name, so any other name stays out of a command that may be pasted.
+_PLAIN_NAME: Final = re.compile(r"\w[\w.:-]*", re.ASCII)
 
 
 class UnusedTopic(NamedTuple):
@@ -197,6 +202,30 @@ def _no_worker(seen: Observation) -> Diagnosis | None:
         f"with {format_messages(seen.stats.states.waiting)} waiting.",
         f"Start a worker for {seen.name}, or delete the subscription if it is unused.",
         warns=stalled_s >= DIAGNOSIS_STALL_S,
+    )
+
+
+def _unknown_task(seen: Observation) -> Diagnosis | None:
+    returned = seen.health.outcomes.unknown_tasks.items()
+    tasks = {name: one for name, one in returned if one.is_current(seen.now_ns)}
+    if not (tasks and seen.stats.backlog):
+        return None
+    # A worker that lacks a task returns it at once, so a lease that lasts is running it.
+    returned_s = seen.seconds_since(max(one.last_ns for one in tasks.values()))
+    if seen.stats.backlog <= seen.stats.in_flight and returned_s >= _RETURN_GAP_S:
+        return None
+    name, task = max(tasks.items(), key=lambda item: item[1].last_ns - item[1].first_ns)
+    unknown_s = (task.last_ns - task.first_ns) / SECOND_NS
+    subject = f"the task {name!r}" if seen.may_consume else "a task"
+    others = f", and those of at least {len(tasks) - 1} more" if len(tasks) > 1 else ""
+    return finding(
+        "unknown_task",
+        f"No worker knows {subject}. Workers have returned its jobs for "
+        f"{format_duration(seen.seconds_since(task.first_ns))}{others}.",
+        "Deploy workers that define it, or cancel its jobs. List them with: "
+        f"sprawlctl subscription messages {seen.name} --task "
+        f"{name if seen.may_consume and _PLAIN_NAME.fullmatch(name) else 'NAME'}",
+        warns=unknown_s >= DIAGNOSIS_STALL_S,
     )
 
 
@@ -431,6 +460,7 @@ _RULES: Final[tuple[Callable[[Observation], Diagnosis | None], ...]] = (
     _webhook_failing,
     _dead_letters_rejected,
     _no_worker,
+    _unknown_task,
     _handler_stuck,
     _deliveries_failing,
     _retry_blocks_key,

@@ -38,17 +38,20 @@ async def list_local_messages(
     records: list[ListedRecord] = []
     previews: list[tuple[bytes, int]] = []
     ids: list[tuple[str | None, str | None]] = []
+    tasks: list[str | None] = []
     page: Page | None = None
     start, is_complete = request.start, True
+    wanted = request.state, request.key, request.task
     while True:
         if live.is_closed or live.native is not native or scope & ~live.scope:
             raise not_leader_error()
         live.expire_leases()
         left = request.limit - len(records)
-        step = native.list_messages((request.state, request.key), start, left, page, live.now_ns())
+        step = native.list_messages(wanted, start, left, page, live.now_ns())
         records += step.records
         previews += step.previews
         ids += step.ids
+        tasks += step.tasks
         is_complete &= step.is_complete
         is_overdue = loop.time() >= deadline_s and (step.want is None or page is not None)
         if step.next_position is None or len(records) == request.limit or is_overdue:
@@ -56,7 +59,9 @@ async def list_local_messages(
                 live.job_progress(one.state.position) if one.state.until_ns else None
                 for one in records
             ]
-            return MessagePage(records, step.next_position, is_complete, previews, progress, ids)
+            return MessagePage(
+                records, step.next_position, is_complete, previews, progress, ids, tasks
+            )
         start = step.next_position
         if step.want is None:
             await asyncio.sleep(0)
@@ -70,17 +75,12 @@ def _merge_pages(pages: Sequence[MessagePage], limit: int) -> MessagePage:
     records = {
         row[0].state.position: row
         for page in pages
-        for row in zip_longest(page.records, page.previews, page.progress, page.ids)
+        for row in zip_longest(page.records, page.previews, page.progress, page.ids, page.tasks)
     }
     positions = sorted(records)
     ends = [page.next_position for page in pages if page.next_position is not None]
     end = min(ends + positions[limit:], default=None)
     listed = [records[position] for position in positions if end is None or position < end]
-    return MessagePage(
-        [one for one, _, _, _ in listed],
-        end,
-        all(page.is_complete for page in pages),
-        [preview for _, preview, _, _ in listed],
-        [progress for _, _, progress, _ in listed],
-        [ids for _, _, _, ids in listed],
-    )
+    is_complete = all(page.is_complete for page in pages)
+    found, *columns = zip(*listed, strict=True) if listed else [()]
+    return MessagePage([*found], end, is_complete, *columns)

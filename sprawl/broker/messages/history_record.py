@@ -8,6 +8,7 @@ from msgspec import Meta, Raw, Struct
 from sprawl.client.timestamps import milliseconds
 
 OUTCOME_HEADER: Final = "history-outcome"
+HISTORY_TASK_HEADER: Final = "history-task"
 # The error type in the ack of a job that its consumer has published again.
 _RETRY_ERROR: Final = "Retry"
 _TIME_MS_MAX: Final = ((1 << 63) - 1) // 1_000_000
@@ -39,6 +40,7 @@ class HistoryRecord(Struct, frozen=True, gc=False):
     ended_at: str
     topic: str | None = None
     id: str | None = None
+    task: str | None = None
     key: str | None = None
     redriven: bool = False
     worker: str | None = None

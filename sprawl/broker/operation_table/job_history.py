@@ -9,6 +9,7 @@ from msgspec import Meta, Raw
 
 from sprawl._native import Engine, KeyQuery
 from sprawl.broker.messages.history_record import (
+    HISTORY_TASK_HEADER,
     OUTCOME_HEADER,
     HistoryRecord,
     OutcomeName,
@@ -53,6 +54,7 @@ async def list_finished(
     *,
     outcome: OutcomeName | None,
     key: bytes | None,
+    task: str | None,
     start: HistoryPosition,
     limit: int,
 ) -> tuple[list[HistoryRecord], HistoryPosition | None]:
@@ -64,19 +66,25 @@ async def list_finished(
     _, partitions_count = broker.engine.topic_id_and_partitions(topic) or (0, 0)
     outcomes = FINAL_OUTCOMES if outcome is None else {outcome}
     deadline_s, (partition, offset) = loop.time() + MESSAGE_LIST_SCAN_S, start
+    filters = {OUTCOME_HEADER: outcome, HISTORY_TASK_HEADER: task}
+    headers = {name: value for name, value in filters.items() if value is not None}
     found: list[HistoryRecord] = []
     while partition < partitions_count:
         if len(found) == limit or loop.time() >= deadline_s:
             return found, HistoryPosition(partition, offset)
         position, left = HistoryPosition(partition, offset), limit - len(found)
         if key is None:
-            values, end = await _read_values(broker.operations, topic, position, outcome, left)
+            values, end = await _read_values(broker.operations, topic, position, headers, left)
         else:
             request = ListHistoryOfKey(topic, partition, key, offset, left)
             values, end = await broker.operations.run(request)
         records = (one for one in map(decode_history, values) if one and one.outcome in outcomes)
         found += (
-            one for one in records if one.has_valid_times and not _is_purged(broker.engine, one)
+            one
+            for one in records
+            if task in {None, one.task}
+            and one.has_valid_times
+            and not is_purged(broker.engine, one)
         )
         partition, offset = (partition + 1, 0) if end is None else (partition, end)
         await asyncio.sleep(0)
@@ -93,10 +101,9 @@ async def _read_values(
     router: OperationRouter,
     topic: str,
     start: HistoryPosition,
-    outcome: OutcomeName | None,
+    headers: dict[str, str],
     limit: int,
 ) -> tuple[list[bytes], int | None]:
-    headers = {} if outcome is None else {OUTCOME_HEADER: outcome}
     page = await read_partition(router, topic, start.partition, start.offset, headers)
     values = [one.data for one in page.messages[:limit]]
     if len(page.messages) > limit:
@@ -126,7 +133,7 @@ async def _list_history_of_key(
     return values, offsets[op.limit] if len(offsets) > op.limit else end
 
 
-def _is_purged(engine: Engine, record: HistoryRecord) -> bool:
+def is_purged(engine: Engine, record: HistoryRecord) -> bool:
     """Return whether the message of a record's job was purged, or its topic no longer exists."""
     # A redriven copy outlives a purge of its original, and can then add records.
     if record.redriven or (position := parse_message_id(record.message_id)) is None:

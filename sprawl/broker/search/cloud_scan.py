@@ -138,6 +138,19 @@ class CloudKeyScan(Struct, frozen=True):
                 return matches, page.end, page.end >= end or page.newest_ns > until_ns
         return None
 
+    async def find_unindexed(self, partitions: set[Partition], since_ns: int) -> list[Partition]:
+        """Return the partitions that may have records from ``since_ns`` on which the index lacks."""
+        coverage = await self._coverage()
+        if coverage.complete_after_ns < since_ns:
+            return []
+        return [
+            partition
+            for _, partition, first, _ in self.engine.partitions.uploaded_ranges(
+                coverage.complete_after_ns
+            )
+            if partition in partitions and not await self._is_indexed(partition, first, coverage)
+        ]
+
     async def _scan(
         self, search: _Search, ranges: AsyncIterator[tuple[Partition, int, int]]
     ) -> list[Position]:

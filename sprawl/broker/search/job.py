@@ -59,6 +59,11 @@ class Job(Struct, kw_only=True):
         return self.sources[0].key if self.sources else None
 
     @property
+    def task(self) -> str | None:
+        """The name of its task, if it is one."""
+        return next((one.task for one in self.sources if one.task), None)
+
+    @property
     def chosen_id(self) -> str | None:
         """The publisher's id, unless a client generated it."""
         given = self.publisher_id
@@ -121,10 +126,11 @@ def assemble_jobs(delivery: Subscriptions, records: Iterable[JobRecord]) -> dict
 
 def running_job(job_id: str, topic: str, fields: DeliveredJob) -> Job:
     """Return a job whose message was removed while a consumer had it, before it had any record."""
-    append_ns, chosen_id, key, publisher = fields
+    append_ns, chosen_id, key, publisher, task = fields
     publisher, key_hash = (publisher, 0) if chosen_id else (0, publisher)
+    times = append_ns, append_ns
     source = JobRecord(
-        "message", job_id, topic, job_id, append_ns, append_ns, chosen_id, key, key_hash=key_hash
+        "message", job_id, topic, job_id, *times, chosen_id, key, key_hash=key_hash, task=task
     )
     return Job(
         id=job_id,

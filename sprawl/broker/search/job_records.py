@@ -42,6 +42,7 @@ class JobRecord(Struct, frozen=True, array_like=True, gc=False):
     publisher: int = 0
     key_hash: int = 0
     hidden_by: str | None = None
+    task: str | None = None
 
 
 class JobRecords(Struct, frozen=True, array_like=True):

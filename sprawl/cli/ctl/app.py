@@ -41,6 +41,7 @@ root.add_section(
     {
         "topic": "queues.topic:topic",
         "subscription": "queues.subscription:subscription",
+        "task": "queues.task:task",
         "batch": "queues.job_batch:batch",
         "schedule": "queues.schedule:schedule",
         "group": "queues.group:group",

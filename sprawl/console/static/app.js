@@ -16,6 +16,7 @@ import { Overview } from "./views/overview.js";
 import { SchedulePage, Schedules } from "./views/schedules.js";
 import { Subscription } from "./views/subscription.js";
 import { Subscriptions } from "./views/subscriptions.js";
+import { TaskFailures } from "./views/task-failures.js";
 import { Topic } from "./views/topic.js";
 import { DeletedTopics } from "./views/topics-deleted.js";
 import { Topics } from "./views/topics.js";
@@ -37,6 +38,7 @@ function viewFor({ section, name, query }) {
   if (!section) return Overview;
   if (section === "topics") return name ? Topic : query.deleted ? DeletedTopics : Topics;
   if (section === "subscriptions") return name ? Subscription : Subscriptions;
+  if (section === "failures") return TaskFailures;
   if (section === "batches") return name ? JobBatchPage : JobBatches;
   if (section === "schedules") return name ? SchedulePage : Schedules;
   if (section === "groups") return name ? Group : Groups;

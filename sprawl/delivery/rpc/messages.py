@@ -248,6 +248,7 @@ class ListMessages(_Request, tag=18):
     start: tuple[_U64, _U16, _I63]
     limit: Annotated[int, Meta(ge=1, le=MESSAGE_LIST_PAGE_MAX)]
     key: bytes | None = None
+    task: str | None = None
 
 
 class AcknowledgeLate(Acknowledge, tag=19):
@@ -439,6 +440,7 @@ class DeliveredJob(NamedTuple):
     chosen_id: str | None
     key: str | None
     publisher: int
+    task: str | None = None
 
 
 class MessageState(Struct, frozen=True, array_like=True):
@@ -480,11 +482,12 @@ class MessagePage(Struct, frozen=True, array_like=True):
     progress: Sequence[JobProgress | None] = ()
     ids: Sequence[tuple[str | None, str | None] | None] = ()
     """The id that each record's publisher chose and, for a redriven copy, the original's id."""
+    tasks: Sequence[str | None] = ()
 
     def encode(self) -> bytes:
         """Encode the page without ``RecordState.cause``, which the wire format does not have."""
         records = [(state[:-1], *rest) for state, *rest in self.records]
-        columns = self.previews, self.progress, self.ids
+        columns = self.previews, self.progress, self.ids, self.tasks
         return encode((records, self.next_position, self.is_complete, *columns))
 
 

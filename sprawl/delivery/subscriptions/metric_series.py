@@ -1,17 +1,36 @@
 """Metric values per subscription, for a bounded number of subscriptions.
 
 Every subscription is counted in exactly one series: its own or the shared one. Counts never move
-between series, so their rates add up to the rate of the node.
+between series, so their rates add up to the rate of the node. The same holds for the tasks within a
+subscription's own series. The shared series names no tasks, because every caller may see it.
 """
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from operator import add
+from typing import Final, NamedTuple
 
 from sprawl.delivery.subscriptions.live import NEVER_NS
-from sprawl.limits import SUBSCRIPTION_SERIES_AGE_S, SUBSCRIPTION_SERIES_MAX
-from sprawl.metrics.labeled import OTHER, Durations, SubscriptionValues
+from sprawl.limits import (
+    SUBSCRIPTION_SERIES_AGE_S,
+    SUBSCRIPTION_SERIES_MAX,
+    SUBSCRIPTION_TASK_SERIES_MAX,
+    TASK_SERIES_IDLE_S,
+    TASK_SERIES_MAX,
+)
+from sprawl.metrics.labeled import OTHER, Durations, SubscriptionValues, TaskValues
 from sprawl.system.clock import SECOND_NS
+
+
+class TaskCounts(NamedTuple):
+    """A task's activity since the last collection. ``name`` is empty for the excess of many names."""
+
+    name: str
+    outcomes: Sequence[int]
+    durations: tuple[Sequence[int], int]
+    is_unknown: bool
+    has_run: bool
+    has_unrecorded_failure: bool
 
 
 @dataclass(slots=True)
@@ -47,6 +66,7 @@ class Series:
     failed: int = 0
     waits: Durations = field(default_factory=Durations)
     durations: Durations = field(default_factory=Durations)
+    tasks: dict[str, TaskValues] = field(default_factory=dict)
     backlog: Backlog = field(default_factory=Backlog)
     stalled_ns: int = 0
     # The time of the last pass, and the acknowledgements until then.
@@ -77,6 +97,7 @@ class Series:
             stalled_s=round(self.stalled_ns / SECOND_NS, 3),
             waits=self.waits,
             durations=self.durations,
+            tasks=self.tasks,
         )
 
 
@@ -91,6 +112,8 @@ class SubscriptionSeries:
         self._oldest_without_series: tuple[int, str] = (NEVER_NS, "")
         # The subscription that gets a series during this pass.
         self._promoted_name = ""
+        # The named series of tasks. It includes those of dropped series until the pass ends.
+        self._tasks_count = 0
 
     def of(self, name: str, topics: Sequence[str]) -> Series:
         """Return the series in which a subscription is counted."""
@@ -102,6 +125,21 @@ class SubscriptionSeries:
             self._backlogs_in_pass[name] = Backlog()
         series.topics = topics
         return series
+
+    def count_task(self, series: Series, counts: TaskCounts, now_ns: int) -> None:
+        """Add a task's outcomes to its own series if there is room, or else to the shared one."""
+        name = counts.name or OTHER
+        if name != OTHER and name not in series.tasks:
+            if series is self._shared_series or not self._has_room_for_task(series):
+                name = OTHER
+            else:
+                self._tasks_count += 1
+        outcomes, durations, _ = series.tasks.get(name) or TaskValues()
+        series.tasks[name] = TaskValues(
+            tuple(map(add, outcomes, counts.outcomes, strict=True)),
+            durations.plus(*counts.durations),
+            now_ns,
+        )
 
     def measure(self, name: str, topics: Sequence[str], backlog: Backlog) -> None:
         """Add a subscription's backlog to the pass in progress."""
@@ -118,6 +156,24 @@ class SubscriptionSeries:
         for name, backlog in measured.items():
             self._series_by_name[name].set_backlog(backlog, now_ns)
         self._promote_oldest(now_ns - SUBSCRIPTION_SERIES_AGE_S * SECOND_NS)
+        self._drop_idle_tasks(now_ns - TASK_SERIES_IDLE_S * SECOND_NS)
+
+    def _has_room_for_task(self, series: Series) -> bool:
+        named_count = len(series.tasks) - (OTHER in series.tasks)
+        return self._tasks_count < TASK_SERIES_MAX and named_count < SUBSCRIPTION_TASK_SERIES_MAX
+
+    def _drop_idle_tasks(self, idle_ns: int) -> None:
+        """Make room where a limit is reached, so that names that were used once block no others."""
+        count = 0
+        for series in self._series_by_name.values():
+            if series.tasks and not self._has_room_for_task(series):
+                series.tasks = {
+                    name: one
+                    for name, one in series.tasks.items()
+                    if name == OTHER or one.active_ns >= idle_ns
+                }
+            count += len(series.tasks) - (OTHER in series.tasks)
+        self._tasks_count = count
 
     def _promote_oldest(self, overdue_ns: int) -> None:
         """Free a series for an overdue subscription, at the cost of one that is not overdue."""

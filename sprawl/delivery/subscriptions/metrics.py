@@ -6,7 +6,12 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.metric_series import Backlog, Series, SubscriptionSeries
+from sprawl.delivery.subscriptions.metric_series import (
+    Backlog,
+    Series,
+    SubscriptionSeries,
+    TaskCounts,
+)
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.limits import (
     PULL_PARTITIONS_MAX,
@@ -36,6 +41,7 @@ _PARTITIONS_PER_TICK_MAX: Final = PULL_PARTITIONS_MAX // TICKS_PER_S
 _REQUEST_COST: Final = 20
 # The keys with limits that take as long to count as one partition.
 _KEYS_PER_COST: Final = 64
+_UNRECORDED_MAX: Final = 1_000
 
 
 class DeliveryMetrics:
@@ -52,6 +58,8 @@ class DeliveryMetrics:
         self._delivered_by_slot: Counter[int] = Counter()
         self._series: Final = SubscriptionSeries()
         self.is_scraped = False
+        self.unrecorded_ns: Final[dict[str, int]] = {}
+        """By subscription, when its history has last missed what may be the failure of a task."""
 
     def collect(self, live: LiveSubscription) -> None:
         """Add a subscription's activity since the last call to the node-wide metrics."""
@@ -60,6 +68,7 @@ class DeliveryMetrics:
         live.in_flight_count = in_flight
         if dropped := live.native.take_history_dropped():
             self.counters["subscription_history_dropped"] += dropped
+            self._note_unrecorded(live)
             if live.should_log("history dropped"):
                 _log.warning(
                     "subscription %s has dropped %d history records, which its history topic did not accept",
@@ -84,6 +93,8 @@ class DeliveryMetrics:
             series.failed += failed
             series.waits = series.waits.plus(*waits)
             series.durations = series.durations.plus(*durations)
+        for fields in live.native.take_task_stats():
+            self._count_task(live, TaskCounts(*fields))
 
     def retire(self, live: LiveSubscription) -> None:
         """Collect a subscription's final counts and remove it from the in-flight gauge."""
@@ -151,6 +162,23 @@ class DeliveryMetrics:
     def all_series(self) -> list[tuple[str, Series]]:
         """Return every series with its label. Unlike ``scrape``, this starts no shards."""
         return self._series.items()
+
+    def _count_task(self, live: LiveSubscription, counts: TaskCounts) -> None:
+        now_ns = self._now_ns()
+        if any(counts.outcomes):
+            self._series.count_task(self._series.of(live.name, live.config.topics), counts, now_ns)
+        if counts.has_run:
+            live.outcomes.unknown_tasks.pop(counts.name, None)
+        elif counts.is_unknown and counts.name:
+            live.outcomes.record_unknown_task(counts.name, now_ns)
+        if counts.has_unrecorded_failure:
+            self._note_unrecorded(live)
+
+    def _note_unrecorded(self, live: LiveSubscription) -> None:
+        self.unrecorded_ns.pop(live.name, None)
+        self.unrecorded_ns[live.name] = self._now_ns()
+        if len(self.unrecorded_ns) > _UNRECORDED_MAX:
+            del self.unrecorded_ns[next(iter(self.unrecorded_ns))]
 
     def _count_delivered(self, live: LiveSubscription, count: int) -> None:
         """Attribute deliveries evenly to the slots that served them, for load balancing."""

@@ -5,6 +5,7 @@ from contextlib import suppress
 from starlette.datastructures import QueryParams
 
 from sprawl.errors import InvalidRequest
+from sprawl.limits import TASK_NAME_BYTES_MAX
 from sprawl.util.units import parse_seconds
 
 
@@ -56,3 +57,13 @@ def flag(query: QueryParams, name: str) -> bool:
             f"{name} must be true or false, not {text[:32]!r}", code="invalid_parameter"
         )
     return text in ("true", "1", "")
+
+
+def task_name(query: QueryParams, name: str = "task") -> str | None:
+    """Return the name of a task, or None if the parameter is absent."""
+    if (task := query.get(name)) is None:
+        return None
+    if not 0 < len(encoded := task.encode(errors="replace")) <= TASK_NAME_BYTES_MAX:
+        detail = f"{name} has {len(encoded)} bytes; a task's name has 1 to {TASK_NAME_BYTES_MAX}"
+        raise InvalidRequest(detail, code="invalid_parameter", location=name)
+    return encoded.decode()

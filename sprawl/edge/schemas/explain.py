@@ -73,6 +73,7 @@ class Explanation(TypedDict):
 
     id: str
     publisher_id: str | None
+    task: str | None
     topic: str
     partition: Count
     offset: Count
@@ -160,6 +161,7 @@ class UnsettledMessage(TypedDict):
     progress: Any
     progress_at: Time | None
     publisher_id: NotRequired[str | None]
+    task: NotRequired[str | None]
     ended: NotRequired[Time]
 
 

@@ -29,6 +29,7 @@ class JobStatus(DeliveryFields):
 
     id: str
     publisher_id: str | None
+    task: str | None
     topic: str | None
     key: str | None
     published: Time

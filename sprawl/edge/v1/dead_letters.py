@@ -15,6 +15,7 @@ from sprawl.broker.effects.messages import confirmed_dead_letters, preview_dead_
 from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
+from sprawl.client.job_ids import TASK_HEADER
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.edge.request import query
@@ -41,6 +42,7 @@ _TASK_WAIT_S: Final = 1.0
     permission="consume",
     parameters=(
         Parameter("from", str, "Start position, as in a topic read."),
+        Parameter("task", str, "List only the dead letters of this task."),
         Parameter("limit", integer(1, READ_LIMIT_MAX), "Maximum number of dead letters."),
     ),
     errors=(
@@ -57,7 +59,10 @@ async def list_dead_letters(call: Call) -> DeadLetterPage:
     limit = query.integer(call.query, "limit", _PAGE_DEFAULT, 1, READ_LIMIT_MAX)
     start = canonical_position(call.query.get("from", "earliest"))
     topics = _topics_left_to_read(call.engine, _readable_topics(call, live), start)
-    found = await _read_letters(call.context.connect, live.name, topics, start, limit)
+    headers = {"dead-letter-subscription": live.name}
+    if (task := query.task_name(call.query)) is not None:
+        headers[TASK_HEADER] = task
+    found = await _read_letters(call.context.connect, headers, topics, start, limit)
     ledger = await call.broker.dead_letters.redrives.ledger(live)
     letters = [
         one
@@ -176,22 +181,22 @@ async def _start_task(
 
 
 async def _read_letters(
-    connect: Connect, subscription: str, topics: Sequence[str], start: str, limit: int
+    connect: Connect, headers: dict[str, str], topics: Sequence[str], start: str, limit: int
 ) -> dict[str, Any]:
-    """Return a JSON page of a subscription's dead letters, from one topic after the other.
+    """Return a JSON page of the dead letters with ``headers``, from one topic after the other.
 
     ``start`` is the ``from`` of a topic read. The page's cursor is that of the last topic read. Each
     read is a loopback request, because only the native route builds a page with a cursor over
     several partitions, and with their gaps.
     """
     page: dict[str, Any] = {"messages": [], "cursor": None, "up_to_date": True}
-    filters: dict[str, str | int] = {"header.dead-letter-subscription": subscription, "wait": 0}
+    filters: dict[str, str | int] = {f"header.{name}": value for name, value in headers.items()}
     for topic in topics:
         if not page["up_to_date"] or len(page["messages"]) >= limit:
             return page | {"up_to_date": False}
         # A topic is created with its first dead letter.
         with suppress(NotFound):
-            filters |= {"from": start, "limit": limit - len(page["messages"])}
+            filters |= {"wait": 0, "from": start, "limit": limit - len(page["messages"])}
             request = Request("GET", f"/v1/topics/{topic}/messages?{urlencode(filters)}")
             found = orjson.loads((await request_once(connect(NO_CLIENT), request)).body)
             letters = [one | {"topic": topic} for one in found["messages"]]

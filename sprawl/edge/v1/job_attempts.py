@@ -129,5 +129,6 @@ def describe_finished(record: HistoryRecord, topic: str) -> UnsettledMessage:
         "progress": None,
         "progress_at": None,
         "publisher_id": record.id,
+        "task": record.task,
         "ended": record.ended_at,
     }

@@ -36,6 +36,7 @@ def as_job_status(batch: JobBatchStatus) -> JobStatus:
     return {
         "id": batch.id,
         "publisher_id": batch.id,
+        "task": None,
         "topic": None,
         "key": None,
         "published": progress["created_at"],

@@ -244,6 +244,7 @@ async def describe(it: Execution, report: Report) -> JobStatus:
     return {
         "id": job.origin,
         "publisher_id": job.chosen_id if is_reader else None,
+        "task": job.task if is_reader else None,
         "topic": job.topic if job.id == job.origin else _original_topic(it, job),
         "key": job.key if is_reader else None,
         "published": rfc3339(job.published_ns),

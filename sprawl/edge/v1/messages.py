@@ -186,6 +186,7 @@ async def explain_message(
     document: Explanation = {
         "id": job.id,
         "publisher_id": job.chosen_id,
+        "task": job.task,
         "topic": job.topic,
         "partition": partition,
         "offset": offset,

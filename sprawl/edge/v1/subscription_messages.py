@@ -12,6 +12,7 @@ from sprawl.broker.operation_table.job_history import HistoryPosition, list_fini
 from sprawl.broker.operations.requests.subscriptions import RetryMessages
 from sprawl.broker.subscriptions.access import may_read_history
 from sprawl.client.timestamps import format_timestamp
+from sprawl.common.features import Feature, require_feature
 from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.messages import JobProgress, ListMessages, MessageState
 from sprawl.delivery.rpc.states import UnsettledState
@@ -38,6 +39,7 @@ _HISTORY_TOKEN: Final = re.compile(r"history-([0-9]{1,4})-([0-9]{1,18})")
     parameters=(
         Parameter("state", ListedState, "The default is all with `key`, else the unsettled ones."),
         Parameter("key", str, "List only the messages with this key."),
+        Parameter("task", str, "List only the jobs of this task."),
         Parameter("limit", integer(1, MESSAGE_LIST_PAGE_MAX), "Maximum number of messages."),
         PAGE[1],
     ),
@@ -49,6 +51,8 @@ async def list_subscription_messages(call: Call, name: str) -> UnsettledMessageP
     The unsettled jobs come first, and then the finished ones.
     """
     live, key = call.broker.delivery.table.get(name), _key_of(call)
+    if (task := query.task_name(call.query)) is not None:
+        require_feature(call.view.cluster, Feature.TASK_NAMES, "the parameter task")
     state = "" if key is None else "all"
     if "state" in call.query:
         state = query.choice(call.query, "state", "", get_args(ListedState))
@@ -68,7 +72,7 @@ async def list_subscription_messages(call: Call, name: str) -> UnsettledMessageP
     if is_unsettled and start is None:
         wanted = cast("UnsettledState | None", None if state in {"", "all"} else state)
         document = await _list_unsettled(
-            call, live, ListMessages(wanted, _start_of(token), limit, key)
+            call, live, ListMessages(wanted, _start_of(token), limit, key, task)
         )
     elif token and start is None:
         raise _invalid_token_error()
@@ -78,6 +82,7 @@ async def list_subscription_messages(call: Call, name: str) -> UnsettledMessageP
             live.name,
             outcome=next((one for one, text in FINISHED_STATES.items() if text == state), None),
             key=key,
+            task=task,
             start=HistoryPosition(*map(int, start.groups())) if start else HistoryPosition(),
             limit=limit - len(document["messages"]),
         )
@@ -116,11 +121,9 @@ async def _list_unsettled(
 ) -> UnsettledMessagePage:
     found = await list_messages(call.broker.disk_waits, live, request)
     end = found.next_position
+    columns = found.records, found.previews, found.progress, found.ids, found.tasks
     return {
-        "messages": [
-            _describe(live, *one)
-            for one in zip(found.records, found.previews, found.progress, found.ids, strict=True)
-        ],
+        "messages": [_describe(live, *one) for one in zip(*columns, strict=True)],
         "next_page_token": None if end is None else format_message_id(end),
         "complete": found.is_complete,
     }
@@ -142,6 +145,7 @@ def _describe(
     preview: tuple[bytes, int] | None,
     progress: JobProgress | None,
     ids: tuple[str | None, str | None] | None,
+    task: str | None,
 ) -> UnsettledMessage:
     state = record.state
     topic_id, partition, offset = state.position
@@ -155,6 +159,7 @@ def _describe(
         "id": message_id,
         "job_id": origin_id or message_id,
         "publisher_id": publisher_id,
+        "task": task,
         "topic": record.topic,
         "partition": partition,
         "offset": offset,

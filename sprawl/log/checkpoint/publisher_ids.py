@@ -141,7 +141,7 @@ class PublisherIdSearch:
                 newest = states.key_le(
                     PUBLISHER_ID_STATE + _WINDOW_LSN.pack(below_lsn), PUBLISHER_ID_STATE
                 )
-                if newest is None:
+                if newest is None or _newest_ns(newest) < query.since_ns:
                     break
                 prefix = newest[:_PREFIX_BYTES]
                 (below_lsn, _) = _WINDOW_KEY.unpack(prefix[len(PUBLISHER_ID_STATE) :])
@@ -157,6 +157,8 @@ class PublisherIdSearch:
         widths = self._widest_ranges()
         with self._store.unverified_view() as states:
             for prefix, width in widths.items():
+                if _newest_ns(prefix) < query.since_ns:
+                    continue
                 # The values of several snapshots can overlap, so an earlier one may reach the hash.
                 start = prefix + max(0, int.from_bytes(lowest) - width).to_bytes(_HASH_BYTES)
                 while (name := states.key_ge(start, prefix)) and name[_FIRST_IN_KEY] <= highest:

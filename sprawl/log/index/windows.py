@@ -317,7 +317,8 @@ class Windows(WindowList):
         matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if no
         window is left to search. Raises IndexCorrupted.
         """
-        windows = [one for one in self.overlapping(0, below_lsn) if one.has_keys]
+        since_ns, earlier = query.since_ns, self.overlapping(0, below_lsn)
+        windows = [one for one in earlier if one.has_keys and one.newest_ns >= since_ns]
         if not (windows := windows[-KEY_WINDOWS_COUNT:]):
             return None
         with self._index.view() as index:

@@ -16,7 +16,7 @@ from django.utils import timezone
 from django.utils.json import normalize_json
 
 from sprawl.client import bounds
-from sprawl.client.job_ids import OUTBOX_ID_PREFIX
+from sprawl.client.job_ids import OUTBOX_ID_PREFIX, TASK_HEADER
 from sprawl.client.job_status import JobStatus
 from sprawl.errors import Expired, HandlerFailed, InvalidRequest, NotFound
 from sprawl.outbox._row import ROW_COLUMNS, decode_row
@@ -25,7 +25,6 @@ from sprawl.tasks.django.adapter import TaskAdapter
 from sprawl.tasks.django.discovery import find_task, import_task_modules
 from sprawl.tasks.django.results import Invocation, Outcome, add_status, new_result, update
 from sprawl.tasks.signature import InvalidArguments
-from sprawl.tasks.submission import TASK_HEADER
 from sprawl.tasks.task import TaskOptions
 
 _TASK_OPTIONS: Final = ("max_attempts", "retry", "timeout_s")

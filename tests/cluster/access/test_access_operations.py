@@ -29,6 +29,7 @@ from sprawl.broker.operation_table.members import ListLeaderMoves
 from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import BY_AUDIT_NAME, OPERATIONS
+from sprawl.broker.operation_table.task_failures import CountFailures
 from sprawl.broker.operations.requests import (
     groups,
     job_batches,
@@ -396,10 +397,17 @@ def cases(topic_id, message_id):
                 job_batches.ListJobBatches([0], "", "", None, 1),
                 job_batches.FindJobBatch("doc"),
                 monitoring.ListDiagnoses(0, ""),
+                CountFailures([0], 0, None, None),
             ],
             {
                 name: http("GET", f"/v1/{name}")
-                for name in ("consumer-groups", "schedules", "job-batches", "diagnoses")
+                for name in (
+                    "consumer-groups",
+                    "schedules",
+                    "job-batches",
+                    "diagnoses",
+                    "task-failures",
+                )
             },
             " ".join(PRINCIPALS),
         ),

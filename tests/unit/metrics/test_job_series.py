@@ -1,9 +1,14 @@
 """The stall time and the histograms of a subscription's series."""
 
 from sprawl._native import JOB_BOUNDS_MS
-from sprawl.delivery.subscriptions.metric_series import Backlog, Series, SubscriptionSeries
-from sprawl.limits import SUBSCRIPTION_SERIES_MAX
-from sprawl.metrics.labeled import OTHER, labeled_families
+from sprawl.delivery.subscriptions.metric_series import (
+    Backlog,
+    Series,
+    SubscriptionSeries,
+    TaskCounts,
+)
+from sprawl.limits import SUBSCRIPTION_SERIES_MAX, TASK_SERIES_IDLE_S, TASK_SERIES_MAX
+from sprawl.metrics.labeled import OTHER, Durations, labeled_families
 from sprawl.system.clock import SECOND_NS
 
 
@@ -29,3 +34,37 @@ def test_histograms_beyond_the_series_limit_are_added_up():
     assert len(durations) == 14 * (SUBSCRIPTION_SERIES_MAX + 1)
     shared = [one.value for one in durations if ("subscription", OTHER) in one.labels]
     assert shared == [*range(3, 37, 3), 36, 3.0]
+
+
+def test_tasks_beyond_the_limit_are_added_up_until_idle_ones_make_room():
+    table, names = SubscriptionSeries(), [f"s{at}" for at in range(SUBSCRIPTION_SERIES_MAX + 1)]
+
+    def count(name, task, now_s):
+        counts = TaskCounts(task, [1, 0, 0, 0, 0], Durations(), False, True, False)
+        table.count_task(table.of(name, ("t",)), counts, now_s * SECOND_NS)
+
+    def after_pass(now_s):
+        for name in names:
+            table.measure(name, ("t",), Backlog())
+        table.finish_pass(now_s * SECOND_NS)
+        rows = table.values(0, lambda *_: True).items()
+        return {
+            (name, task): one.outcomes[0] for name, row in rows for task, one in row.tasks.items()
+        }
+
+    for name in names:
+        for task in "abc":
+            count(name, task, 0)
+    found = after_pass(1)
+    assert sum(found.values()) == 3 * len(names)
+    assert sum(task != OTHER for _, task in found) == TASK_SERIES_MAX
+    count("s0", "a", TASK_SERIES_IDLE_S)
+    after_pass(TASK_SERIES_IDLE_S + 1)
+    for name in ("s0", names[-1]):
+        count(name, "new", TASK_SERIES_IDLE_S + 1)
+    found = after_pass(TASK_SERIES_IDLE_S + 2)
+    assert {key: count for key, count in found.items() if key[1] != OTHER} == {
+        ("s0", "a"): 2,
+        ("s0", "new"): 1,
+    }
+    assert found[OTHER, OTHER] == 4

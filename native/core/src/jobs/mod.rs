@@ -1,10 +1,13 @@
 //! Finds the records of a job by any of its ids: its message, dead letters, redriven copies and history.
 //!
 //! `search` reads the positions that the indexes name, and `record` interprets what is stored there.
+//! `failures` counts the failures of tasks in the same indexes.
 //! `sprawl/broker/search/` does the I/O. See "Finding a job" in `docs/design/delivery.md`.
 
+mod failures;
 mod record;
 mod search;
 
+pub use failures::{FailureCounter, Tally, TaskFailures};
 pub use record::{JobRecord, RecordKind, visit_ended_jobs};
 pub use search::JobSearch;

@@ -1,6 +1,6 @@
 //! Describes a stored record as part of a job.
 
-use crate::batch::{self, BatchError, JobHeaders};
+use crate::batch::{self, BatchError, JobHeaders, task_name};
 use crate::delivery::outcomes::purged_below;
 use crate::disk::Place;
 use crate::edge::HidingTransaction;
@@ -59,6 +59,7 @@ pub struct JobRecord {
     pub publisher: u64,
     pub key_hash: u64,
     pub hidden_by: Option<HidingTransaction>,
+    pub task: Option<String>,
     /// Whether the job continues in a later message with its id.
     pub(super) is_continued: bool,
     /// Whether the broker wrote it, with the fields of the job's own message.
@@ -146,6 +147,7 @@ impl JobRecord {
             key: stored.key.as_deref().and_then(text),
             idempotency_key: stored.idempotency_key.as_deref().and_then(text),
             publisher: publisher_of(stored.headers()).unwrap_or_default(),
+            task: headers.task.and_then(task_name).map(str::to_owned),
             ..Self::default()
         };
         let is_own = is_named || stored.idempotency_key.as_deref() == Some(id);
@@ -164,6 +166,7 @@ impl JobRecord {
             record.subscription = headers.letter_subscription.and_then(text);
         } else {
             may_be_purged = record.read_history(&stored.value)?;
+            record.task = headers.history_task.and_then(task_name).map(str::to_owned);
             record.describes_message &= topic.is_history();
         }
         let (topic_id, partition, offset) = place_of(MessageId::parse(record.origin.as_bytes()).ok()?)?;
@@ -212,6 +215,7 @@ impl JobRecord {
             key: history.key.clone(),
             publisher: history.publisher,
             key_hash: history.key_hash,
+            task: history.task.clone(),
             ..Self::default()
         }
     }

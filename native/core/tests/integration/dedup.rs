@@ -232,7 +232,7 @@ impl Node {
         };
         let (query, mut below_lsn) = (disk::KeyQuery::messages(&key), u64::MAX);
         while let Some(some) = self.log.storage.dedup.unindexed(&query, below_lsn, &self.log.storage.memory) {
-            if some.find(&query).unwrap().iter().any(|it| (it.0, it.2) == (topic_id, offset)) {
+            if some.find(&query).unwrap().iter().any(|it| (it.topic_id, it.offset) == (topic_id, offset)) {
                 return true;
             }
             below_lsn = some.first_lsn;
@@ -518,7 +518,7 @@ fn key_lookup_pages_through_unindexed_batches() {
         let (query, storage) = (disk::KeyQuery::messages(b"7"), &mut node.log.storage);
         let (mut below_lsn, mut looks, mut found) = (u64::MAX, 0, Vec::new());
         while let Some(some) = storage.dedup.unindexed(&query, below_lsn, &storage.memory) {
-            found.extend(some.find(&query).unwrap().into_iter().map(|it| it.2));
+            found.extend(some.find(&query).unwrap().into_iter().map(|it| it.offset));
             below_lsn = some.first_lsn;
             looks += 1;
         }

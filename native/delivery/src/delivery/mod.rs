@@ -25,6 +25,7 @@ mod ready_queue;
 pub mod record_read;
 mod shard_scope;
 pub mod subscription;
+pub mod task_stats;
 
 /// The shortest lease that a consumer can request.
 pub const LEASE_S_MIN: f64 = 0.1;

@@ -15,6 +15,7 @@ mod dead_letters;
 mod dedup_hashes;
 mod erase;
 mod error;
+mod failure_hash;
 mod header;
 mod http_limits;
 mod lookup_ids;
@@ -37,9 +38,10 @@ pub use dedup_hashes::{
 };
 pub use erase::erase_records;
 pub use error::BatchError;
+pub use failure_hash::{FAILURE_OUTCOMES, FailureHash};
 pub use header::{HEADER_LEN, Header, stamp, stored_count};
 pub use http_limits::is_extended;
-pub use lookup_ids::JobHeaders;
+pub use lookup_ids::{HISTORY_FAILURE, HISTORY_TASK, JobHeaders, TASK_HEADER, task_name};
 pub use lookup_ids::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, push_lookup_hashes};
 pub use publisher_header::with_publisher;
 pub use record::{

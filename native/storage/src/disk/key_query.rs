@@ -4,7 +4,7 @@ use super::Corruption;
 use super::dedup_index::{KEY_ENTRY_LEN, KeyEntry};
 use super::index_keys::{Section, open_sized};
 use super::slice_stream::Stream;
-use crate::batch::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, key_hash};
+use crate::batch::{FailureHash, LOOKUP_KIND_BITS, LookupKind, history_key_hash, key_hash};
 use crate::envelope::{ENVELOPE_LEN, Envelope};
 use std::ops::RangeInclusive;
 
@@ -42,6 +42,13 @@ impl KeyQuery {
         Self { range: (hash, start)..=(hash, (start.0, start.1, u64::MAX)), since_ns: i64::MIN }
     }
 
+    /// Finds the history records of the failures of one task, or of all.
+    #[must_use]
+    pub fn failures(task: Option<&[u8]>, since_ns: i64) -> Self {
+        let (first, last) = FailureHash::range(task).into_inner();
+        Self { range: (first, FIRST_PLACE)..=(last, LAST_PLACE), since_ns }
+    }
+
     fn of_hashes(hash: u128, bits: u128) -> Self {
         Self { range: (hash & !bits, FIRST_PLACE)..=(hash | bits, LAST_PLACE), since_ns: i64::MIN }
     }
@@ -64,12 +71,11 @@ impl KeyQuery {
         fingerprint(self.range.start().0)
     }
 
-    /// Returns the place of an entry if it matches.
+    /// Returns `true` if an entry matches.
     #[must_use]
-    pub fn matching(&self, entry: &KeyEntry) -> Option<Place> {
-        let order = order_of(entry);
+    pub fn matches(&self, entry: &KeyEntry) -> bool {
         let append_ns = if entry.append_ns == 0 { entry.content as i64 } else { entry.append_ns };
-        (self.range.contains(&order) && append_ns >= self.since_ns).then_some(order.1)
+        self.range.contains(&order_of(entry)) && append_ns >= self.since_ns
     }
 
     /// Returns the places of the records in a batch that its index entries would match.
@@ -79,19 +85,28 @@ impl KeyQuery {
     pub fn find_in_batch(&self, envelope: &Envelope, bytes: &[u8]) -> Result<Vec<Place>, Corruption> {
         let mut entries = Vec::new();
         KeyEntry::push_all(envelope, bytes, &mut entries)?;
-        Ok(entries.iter().filter_map(|entry| self.matching(entry)).collect())
+        Ok(entries.iter().filter(|entry| self.matches(entry)).map(KeyEntry::place).collect())
     }
 
     /// Returns the matches in a value of section 6, and whether the next value may have more.
     ///
     /// # Errors
     /// The value is corrupt.
-    pub fn find_in(&self, value: &[u8]) -> Result<(Vec<Place>, bool), Corruption> {
+    pub fn find_in(&self, value: &[u8]) -> Result<(Vec<KeyEntry>, bool), Corruption> {
         let entries = open_sized(value, Section::Keys, KEY_ENTRY_LEN)?.1.as_chunks::<KEY_ENTRY_LEN>().0;
         let start = entries.partition_point(|it| order_of(&KeyEntry::read(it)) < *self.range.start());
         let end = entries.partition_point(|it| order_of(&KeyEntry::read(it)) <= *self.range.end());
-        let found = entries[start..end].iter().filter_map(|it| self.matching(&KeyEntry::read(it)));
+        let found = entries[start..end].iter().map(KeyEntry::read).filter(|it| self.matches(it));
         Ok((found.collect(), end == entries.len()))
+    }
+}
+
+impl KeyEntry {
+    /// Returns the place of its record.
+    #[inline]
+    #[must_use]
+    pub fn place(&self) -> Place {
+        (self.topic_id, self.partition, self.offset)
     }
 }
 
@@ -101,7 +116,7 @@ fn encode((hash, (topic_id, partition, offset)): (u128, Place)) -> Vec<u8> {
 }
 
 fn order_of(entry: &KeyEntry) -> (u128, Place) {
-    (entry.key, (entry.topic_id, entry.partition, entry.offset))
+    (entry.key, entry.place())
 }
 
 /// Returns 32 bits of a hash that do not depend on its [`LookupKind`].

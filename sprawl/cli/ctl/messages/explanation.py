@@ -28,8 +28,8 @@ def print_explanation(found: Explanation, *, with_storage: bool) -> None:
         out.line("no subscription reads its topic\n")
     elif omitted := found.subscriptions_count - len(found.subscriptions):
         out.line(f"and {omitted} more subscriptions; select one with --subscription\n")
-    names = "id", "publisher_id", "topic", "timestamp", "hidden_by", "schedule", "expects_reply"
-    row = {name: value for name in names if (value := getattr(found, name))}
+    names = "id", "publisher_id", "task", "topic", "timestamp", "hidden_by", "schedule"
+    row = {name: value for name in (*names, "expects_reply") if (value := getattr(found, name))}
     if with_storage:
         row |= {name: getattr(found, name) for name in _STORAGE_FIELDS}
     out.record(row, "table")

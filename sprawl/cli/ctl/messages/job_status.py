@@ -31,6 +31,7 @@ _timeout_option: Final = click.option(
 )
 _FIELDS: Final = (
     "state",
+    "task",
     "reason",
     "attempts",
     "error",

@@ -17,6 +17,7 @@ from sprawl.cli.ctl.messages.message import fetch_message, get
 from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
+from sprawl.client.job_ids import TASK_HEADER
 from sprawl.client.timestamps import format_timestamp
 from sprawl.errors import Expired, InvalidRequest, NotFound
 from sprawl.util.decoding import prepared
@@ -57,11 +58,14 @@ for _command in (dlq_jobs.redrive, dlq_jobs.purge, dlq_jobs.status, dlq_jobs.can
     "--from", "from_", type=Range(), default="earliest", show_default=True, help="Start position."
 )
 @click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to list.")
+@click.option("--task", metavar="NAME", help="Only the dead letters of this task.")
 @with_client
 @output_option
-async def ls(client: Client, subscription: str, from_: str, limit: int | None, output: str) -> None:
+async def ls(
+    client: Client, subscription: str, from_: str, limit: int | None, task: str | None, output: str
+) -> None:
     """List the dead letters of SUBSCRIPTION that were neither redriven nor purged."""
-    found = [row_of(letter) async for letter in letters(client, subscription, from_, limit)]
+    found = [row_of(letter) async for letter in letters(client, subscription, from_, limit, task)]
     if output == "table":
         for row in found:
             if isinstance(reason := row["reason"], str):
@@ -130,11 +134,11 @@ async def _find_letters(client: Client, subscription: str, ids: Sequence[str]) -
 
 
 async def letters(
-    client: Client, subscription: str, from_: str, limit: int | None
+    client: Client, subscription: str, from_: str, limit: int | None, task: str | None = None
 ) -> AsyncIterator[Message]:
     """Yield a subscription's dead letters. Raise NotFound if the subscription does not exist."""
     count = 0
-    async for letter in client.dead_letters(subscription).list(from_):
+    async for letter in client.dead_letters(subscription).list(from_, task=task):
         yield letter
         count += 1
         if count == limit:
@@ -152,7 +156,7 @@ def row_of(letter: Message) -> dict[str, object]:
         "attempts": int(headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}attempts", "0")),
         "topic": headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}topic"),
         "origin": headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}origin"),
-        **_celery_fields(letter),
+        **({"task": headers[TASK_HEADER]} if TASK_HEADER in headers else _celery_fields(letter)),
     }
 
 

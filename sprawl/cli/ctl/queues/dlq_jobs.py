@@ -22,7 +22,7 @@ from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
-from sprawl.client.job_ids import ids_of_letter
+from sprawl.client.job_ids import TASK_HEADER, ids_of_letter
 from sprawl.client.subscriptions import path_of
 from sprawl.errors import NotFound
 from sprawl.util.decoding import prepared
@@ -34,6 +34,7 @@ def _job_options[Command: Callable[..., Any]](command: Command) -> Command:
         click.argument("ids", metavar="[ID]...", nargs=-1),
         click.option("--topic", help="Only messages from this topic."),
         click.option("--key", help="Only messages with this key."),
+        click.option("--task", metavar="NAME", help="Only the jobs of this task."),
         click.option(
             "--cause", type=Choice(["terminated", "max_attempts"]), help="Only this cause."
         ),
@@ -107,10 +108,13 @@ def _run_job(
     yes: bool,
     dry_run: bool,
     no_wait: bool,
+    task: str | None,
     **given: Any,
 ) -> None:
     options = {name: value for name, value in given.items() if value not in (None, ())}
     options["headers"] = dict(map(header, given["headers"]))
+    if task is not None:
+        options["headers"][TASK_HEADER] = task
 
     async def work(client: Client) -> None:
         letters = client.dead_letters(subscription)

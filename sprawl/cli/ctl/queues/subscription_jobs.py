@@ -17,7 +17,6 @@ from sprawl.client.subscriptions import path_of
 
 _PAGE_MAX: Final = 1_000
 _MESSAGE_COLUMNS: Final = (
-    "id",
     "key",
     "state",
     "attempts",
@@ -49,6 +48,7 @@ class _Workers(Struct):
     help="List the jobs in this state. Finished ones come from the history.",
 )
 @click.option("--key", help="List the jobs with this key, including finished ones.")
+@click.option("--task", metavar="NAME", help="List only the jobs of this task.")
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
@@ -59,7 +59,13 @@ class _Workers(Struct):
 @with_client
 @output_option
 async def messages(
-    client: Client, name: str, state: str | None, key: str | None, limit: int, output: str
+    client: Client,
+    name: str,
+    state: str | None,
+    key: str | None,
+    task: str | None,
+    limit: int,
+    output: str,
 ) -> None:
     """List a subscription's jobs with their payloads, attempts and last errors.
 
@@ -74,6 +80,7 @@ async def messages(
         query = {
             "state": state,
             "key": key,
+            "task": task,
             "limit": min(limit - len(found), _PAGE_MAX),
             "page_token": token,
         }
@@ -87,13 +94,15 @@ async def messages(
         has_progress = any(one.get("progress_at") for one in found)
         has_copies = any(one.get("job_id", one["id"]) != one["id"] for one in found)
         columns = (
+            "id",
+            *["task"] * any(one.get("task") for one in found),
             *_MESSAGE_COLUMNS,
             *["progress"] * has_progress,
             *["job_id"] * has_copies,
             *(name for name in ("publisher_id", "ended") if any(one.get(name) for one in found)),
         )
         found = _select(list(map(_table_row, found)), columns)
-    kind = "matching" if key or state == "all" else state or "unsettled"
+    kind = "matching" if key or task or state == "all" else state or "unsettled"
     out.rows(found, output, if_empty=f"no {kind} messages")
     if token is not None:
         out.print_stderr(f"stopped at --limit {limit}; there may be more messages")

@@ -4,12 +4,13 @@ import { link, navigate } from "../lib/router.js";
 import { Dialog, closeDialog } from "./dialog.js";
 import { Facts } from "./page.js";
 
-const SECTIONS = { o: "", t: "topics", s: "subscriptions", c: "groups", b: "batches", h: "schedules", m: "messages" };
+const SECTIONS = { o: "", t: "topics", s: "subscriptions", c: "groups", f: "failures", b: "batches", h: "schedules", m: "messages" };
 const HELP = [
   ["g o", "Go to the overview"],
   ["g t", "Go to topics"],
   ["g s", "Go to subscriptions"],
   ["g c", "Go to consumer groups"],
+  ["g f", "Go to task failures"],
   ["g b", "Go to job batches"],
   ["g h", "Go to schedules"],
   ["g m", "Find a message"],

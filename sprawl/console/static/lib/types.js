@@ -46,6 +46,7 @@
  * @typedef {object} JobStatus
  * @property {string} id
  * @property {string | null} publisher_id
+ * @property {string | null} task
  * @property {string | null} topic Null for a job batch that has no final job.
  * @property {{id: string}} [batch] Present if the ID is that of a job batch.
  * @property {string | null} key

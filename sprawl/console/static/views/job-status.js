@@ -25,6 +25,7 @@ function Summary({ job }) {
   const linkTo = (href, text) => text !== null && (mayRead ? html`<a href=${href}>${text}</a>` : text);
   const jobsOfKey = link("subscriptions", subscription, "messages") + queryString({ key });
   const items = [
+    ["Task", code(job.task ?? null)],
     ["State", sentence(job.reason)],
     ["Due", job.state === "delayed" && timeUntil(job.until)],
     ["Blocked by", linkTo(link("messages", job.blocked_by) + queryString({ subscription }), job.blocked_by)],

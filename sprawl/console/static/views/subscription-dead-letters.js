@@ -4,8 +4,9 @@ import { Field, options } from "../components/form.js";
 import { MessageTable } from "../components/messages.js";
 import { Card } from "../components/page.js";
 import { Pager } from "../components/table.js";
+import { TaskFilter, taskLink } from "../components/task-filter.js";
 import { find, get, post, request, subscriptionPath } from "../lib/api.js";
-import { ago, plural, sentence } from "../lib/format.js";
+import { NONE, ago, plural, sentence } from "../lib/format.js";
 import { fillPage, splitReason } from "../lib/messages.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, VERSION_CHECK_MS, newIdempotencyKey, useAction, useResource } from "../lib/resource.js";
@@ -14,6 +15,8 @@ import { link, queryString } from "../lib/router.js";
 const CAUSES = { "": "Any", max_attempts: "Out of attempts", terminated: "Rejected by a consumer" };
 const TONES = { done: "good", failed: "bad", cancelled: "warn" };
 const header = (letter, name) => letter.headers[`dead-letter-${name}`];
+const TASK_HEADER = "sprawl-task";
+const taskOf = (letter) => (typeof letter.headers[TASK_HEADER] === "string" ? letter.headers[TASK_HEADER] : null);
 const COLUMNS = [
   ["Reason", (letter) => splitReason(letter).reason ?? CAUSES[header(letter, "cause")], "clip"],
   ["Attempts", (letter) => header(letter, "attempts"), "number"],
@@ -35,10 +38,14 @@ function Job({ job, onCancel }) {
 export function DeadLetters({ subscription, rights, query }) {
   const { name } = subscription;
   const path = subscriptionPath(name);
+  const { task } = query;
+  const headers = task ? { [TASK_HEADER]: task } : undefined;
+  const scope = task ? html`the dead letters of the task <code>${task}</code>` : null;
+  const taskColumn = ["Task", (letter) => (taskOf(letter) ? taskLink(taskOf(letter), query) : NONE), "clip"];
   const job = useResource((signal) => find(`${path}:redrive`, signal), [], POLL_MS);
   const letters = useResource(
-    (signal) => fillPage((page) => get(`${path}/dead-letters`, page, signal), query.page || "earliest"),
-    [query.page],
+    (signal) => fillPage((page) => get(`${path}/dead-letters`, { ...page, task }, signal), query.page || "earliest"),
+    [query.page, task],
     VERSION_CHECK_MS,
     [subscription.dead_letter_depth, subscription.dead_letters, job.data?.id, job.data?.state],
   );
@@ -46,7 +53,7 @@ export function DeadLetters({ subscription, rights, query }) {
   const cancel = () => request("DELETE", `${path}:redrive`).then(job.reload);
   const redrive = ({ cause, limit, rate }, id) => start({
     id,
-    filter: cause ? { cause } : undefined,
+    filter: cause || task ? { cause: cause || undefined, headers } : undefined,
     limit: Number(limit) || undefined,
     rate: Number(rate) || undefined,
   });
@@ -63,12 +70,12 @@ export function DeadLetters({ subscription, rights, query }) {
     ${rights.own && html`
       <${DialogButton} danger label="Purge" title="Purge dead letters" confirmName=${name}
         onDone=${job.reload}
-        changes=${() => [{ method: "POST", path: `${path}:purge-dead-letters`, body: { id: newIdempotencyKey() } }]}>
-        <p>This discards all dead letters of the subscription. They can no longer be redriven.</p>
+        changes=${() => [{ method: "POST", path: `${path}:purge-dead-letters`, body: { id: newIdempotencyKey(), filter: headers && { headers } } }]}>
+        <p>This discards ${scope ?? "all dead letters of the subscription"}. They can no longer be redriven.</p>
       <//>`}
     ${rights.manage && html`
       <${DialogButton} primary label="Redrive" title="Redrive dead letters" action=${redrive}>
-        <p>This delivers them to <strong>${name}</strong> again, and to no other subscription.</p>
+        <p>This delivers ${scope ?? "them"} to <strong>${name}</strong> again, and to no other subscription.</p>
         <${Field} as="select" label="Cause" name="cause">${options(CAUSES)}<//>
         <${Field} label="Number of messages" name="limit" type="number" min="1" placeholder="All" />
         <${Field} label="Messages per second" name="rate" type="number" min="1" placeholder="Unlimited" />
@@ -77,9 +84,10 @@ export function DeadLetters({ subscription, rights, query }) {
     <${Failure} error=${job.error} />
     ${job.data && html`<${Job} job=${job.data} onCancel=${rights.manage && cancel} />`}
     <${Card} title="Dead letters" note="oldest first" actions=${actions}>
+      <${TaskFilter} query=${query} />
       <${Loaded} resource=${letters}>
         ${({ messages, next }) => html`
-          <${MessageTable} messages=${messages} columns=${COLUMNS} actions=${letterActions}>
+          <${MessageTable} messages=${messages} columns=${messages.some(taskOf) ? [taskColumn, ...COLUMNS] : COLUMNS} actions=${letterActions}>
             <${Empty} title=${next || query.page ? "No dead letters on this page" : "No dead letters"}>
               Messages appear here when a consumer rejects them or they run out of attempts.
             <//>

@@ -3,6 +3,7 @@
 import { DialogButton } from "../components/dialog.js";
 import { Empty, Failure, Loaded, Notice } from "../components/feedback.js";
 import { submit } from "../components/form.js";
+import { TaskFilter, taskLink } from "../components/task-filter.js";
 import { progressBar, stateBadge, stateLabel } from "../components/job-state.js";
 import { Card } from "../components/page.js";
 import { Preview } from "../components/payload.js";
@@ -31,6 +32,7 @@ import { CancelJob } from "./message-cancel.js";
  * @property {unknown} progress
  * @property {string} [ended] Only a finished job has this.
  * @property {string | null} [publisher_id]
+ * @property {string | null} [task]
  * @property {string} [preview]
  * @property {string} [preview_base64]
  * @property {number} [payload_bytes]
@@ -78,7 +80,7 @@ function reasonOf({ reason, last_error: error, ended }) {
  * Without a state, the node lists the unsettled jobs, or all jobs of a key.
  * @param {{query: Query, hasHistory: boolean}} props
  */
-function Filters({ query: { key, state: selected = "" }, hasHistory }) {
+function Filters({ query: { key, task, state: selected = "" }, hasHistory }) {
   const isAllImplied = Boolean(key) || !hasHistory;
   const states = ["", ...UNSETTLED_STATES, ...(hasHistory ? FINISHED_STATES : []), ...(isAllImplied ? [] : ["all"])];
   const current = isAllImplied && selected === "all" ? "" : selected;
@@ -86,12 +88,12 @@ function Filters({ query: { key, state: selected = "" }, hasHistory }) {
   useLayoutEffect(() => {
     input.current.value = key ?? "";
   }, [key]);
-  const search = (/** @type {{key: string}} */ values) => navigate(withQuery({ state: selected, key: values.key }));
+  const search = (/** @type {{key: string}} */ values) => navigate(withQuery({ state: selected, key: values.key, task }));
   return html`
     <div class="toolbar job-filters">
       <div class="segments" role="group" aria-label="State">
         ${states.map((state) => html`
-          <button aria-pressed=${state === current} onClick=${() => navigate(withQuery({ state, key }))}>
+          <button aria-pressed=${state === current} onClick=${() => navigate(withQuery({ state, key, task }))}>
             ${stateLabel(state || (isAllImplied ? "all" : "unsettled"))}
           </button>`)}
       </div>
@@ -108,11 +110,11 @@ function Filters({ query: { key, state: selected = "" }, hasHistory }) {
  * @param {Query} query
  * @param {AbortSignal} signal
  */
-async function loadJobs(name, { state, key, page }, signal) {
+async function loadJobs(name, { state, key, task, page }, signal) {
   /** @type {JobPage} */
   const found = { messages: [], next_page_token: page ?? null, complete: true };
   for (let index = 0; index < REQUESTS_PER_PAGE_MAX && found.messages.length < PAGE_SIZE; index++) {
-    const query = { state, key, limit: PAGE_SIZE - found.messages.length, page_token: found.next_page_token };
+    const query = { state, key, task, limit: PAGE_SIZE - found.messages.length, page_token: found.next_page_token };
     /** @type {JobPage} */
     const response = await get(`${subscriptionPath(name)}/messages`, query, signal);
     found.messages.push(...response.messages);
@@ -134,8 +136,9 @@ export function SubscriptionMessages({ subscription: { name, config, states }, r
   });
   /** @type {Column<Job>[]} */
   const columns = [
-    ["Message", ({ id, job_id: jobId, publisher_id: publisherId }) =>
-      html`${messageLink(name, jobId ?? id)}${publisherId && html`<div class="publisher-id" title=${publisherId}>${publisherId}</div>`}`],
+    ["Message", ({ id, job_id: jobId, publisher_id: publisherId, task }) => html`
+      ${messageLink(name, jobId ?? id)}${publisherId && html`<div class="publisher-id" title=${publisherId}>${publisherId}</div>`}
+      ${task && html`<div class="task-name">${taskLink(task, query)}</div>`}`],
     ["Key", ({ key }) => key ?? NONE, "clip"],
     ["State", (job) => html`
       ${stateBadge(job)}${progressBar(job.progress)}
@@ -157,10 +160,11 @@ export function SubscriptionMessages({ subscription: { name, config, states }, r
       <${DialogButton} label="Retry all" title="Retry failed messages" action=${retryAll}>
         <p>This ends the backoff of ${plural(retrying, "failed message")}. Each retry counts as an attempt.</p>
       <//>`}`;
-  const listed = query.key || query.state === "all" ? "matching" : stateLabel(query.state ?? "unsettled").toLowerCase();
+  const listed = query.key || query.task || query.state === "all" ? "matching" : stateLabel(query.state ?? "unsettled").toLowerCase();
   return html`
     <${Card} title="Messages" note=${!config.history && "Finished jobs are listed only with a history"} actions=${actions}>
       <${Filters} query=${query} hasHistory=${Boolean(config.history)} />
+      <${TaskFilter} query=${query} />
       <${Failure} error=${promote.error} />
       ${promote.result && html`<${Notice}>${promote.result}<//>`}
       <${Loaded} resource=${resource}>

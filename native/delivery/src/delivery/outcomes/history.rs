@@ -1,8 +1,9 @@
 //! Encodes outcomes as the records of a history topic. See `docs/reference/job-history.md`.
 
+use super::error_group::error_group;
 use super::job::JOB_ID_HEADER;
 use super::{Outcome, PendingOutcomes};
-use crate::batch::{Builder, Record};
+use crate::batch::{Builder, FAILURE_OUTCOMES, HISTORY_FAILURE, HISTORY_TASK, Record};
 use crate::delivery::subscription::PartitionId;
 use crate::json::write_string;
 use crate::log::{Log, NewRecord, OUTCOME_HEADER, Options, name_hash};
@@ -24,6 +25,8 @@ pub(crate) struct HistoryEncoder<'a> {
     value: Vec<u8>,
     message_id: Vec<u8>,
     idempotency_key: [u8; 31],
+    /// The value of the header [`HISTORY_FAILURE`], or empty.
+    failure: String,
 }
 
 impl<'a> HistoryEncoder<'a> {
@@ -31,7 +34,15 @@ impl<'a> HistoryEncoder<'a> {
         let (clock, value, message_id) = (Clock::default(), Vec::with_capacity(512), Vec::with_capacity(40));
         // The form of a generated key, which deduplication forgets after its window.
         let idempotency_key = *b"ffe5c10000000000000000000000000";
-        Self { subscription_id, subscription, clock, value, message_id, idempotency_key }
+        Self {
+            subscription_id,
+            subscription,
+            clock,
+            value,
+            message_id,
+            idempotency_key,
+            failure: String::new(),
+        }
     }
 
     /// Encodes an outcome, for [`HistoryEncoder::with_record`].
@@ -46,6 +57,10 @@ impl<'a> HistoryEncoder<'a> {
         }
         let own_topic = || log.topics().find_id(topic_id).map(|index| &*log.topics().get(index).name);
         let topic = if job.is_redriven() { job.origin_topic } else { own_topic().unwrap_or_default() };
+        self.failure.clear();
+        if !job.task.is_empty() && FAILURE_OUTCOMES.contains(&kind.name().as_bytes()) {
+            self.failure = format!("{:016x}", error_group(topic, job.task, error));
+        }
         let out = &mut self.value;
         out.clear();
         out.extend_from_slice(b"{\"outcome\":");
@@ -55,6 +70,7 @@ impl<'a> HistoryEncoder<'a> {
             ("topic", topic),
             ("message_id", &self.message_id),
             ("id", job.id),
+            ("task", job.task),
             ("key", job.key.unwrap_or_default()),
             ("worker", job.worker),
             ("error", error),
@@ -90,12 +106,15 @@ impl<'a> HistoryEncoder<'a> {
             (OUTCOME_HEADER, outcome.kind.name().as_bytes()),
             (ORIGIN_HEADER, &self.message_id[..]),
             (JOB_ID_HEADER, job.id),
-            (&[], &publisher),
+            (HISTORY_TASK, job.task),
+            (HISTORY_FAILURE, self.failure.as_bytes()),
+            (&[], if job.publisher == 0 { &[] } else { &publisher }),
         ];
-        if job.id.is_empty() {
-            headers.swap(2, 3);
+        let mut count = 0;
+        for at in 0..headers.len() {
+            headers[count] = headers[at];
+            count += usize::from(!headers[at].1.is_empty());
         }
-        let count = 2 + usize::from(!job.id.is_empty()) + usize::from(job.publisher != 0);
         consume(&NewRecord {
             key: outcome.job.key,
             value: &self.value,

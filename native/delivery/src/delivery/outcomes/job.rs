@@ -1,7 +1,7 @@
 //! The fields of a message that destinations need. They are copied at delivery, because retention may remove the
 //! message as soon as it is settled.
 
-use crate::batch::{RecordRef, is_generated_key, original_idempotency_key};
+use crate::batch::{RecordRef, TASK_HEADER, is_generated_key, original_idempotency_key, task_name};
 use crate::delivery::fields::{read_sized, write_sized};
 use crate::leb128;
 use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX};
@@ -22,6 +22,9 @@ const HAS_HISTORY: u8 = 1;
 const HAS_KEY: u8 = 2;
 const IS_REDRIVEN: u8 = 4;
 const HAS_PUBLISHER: u8 = 8;
+const HAS_TASK: u8 = 16;
+/// Never stored.
+const OMITS_TASK: u8 = 128;
 
 /// A message, as its outcomes describe it. An empty field is absent or was not needed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,6 +50,10 @@ pub struct Job<'a> {
     pub reply_to: &'a [u8],
     /// For a member of a batch, the value of its header.
     pub batch_member: &'a [u8],
+    /// The name of its task, in UTF-8.
+    pub task: &'a [u8],
+    /// Whether the feature level does not allow storing that name yet.
+    omits_task: bool,
 }
 
 /// The partition and the subscription of a message.
@@ -56,10 +63,11 @@ pub(crate) struct JobSource<'a> {
     pub is_redrive: bool,
     pub has_history: bool,
     pub records_generated_keys: bool,
+    pub records_tasks: bool,
 }
 
 impl<'a> Job<'a> {
-    /// Describes a message. Returns `None` if its outcomes have no destination.
+    /// Describes a message. Returns `None` if it is no task and its outcomes have no destination.
     pub(crate) fn of(record: &RecordRef<'a>, append_ns: i64, source: JobSource<'_>) -> Option<Self> {
         let mut job =
             Self { has_history: source.has_history, is_redriven: source.is_redrive, ..Self::default() };
@@ -67,6 +75,10 @@ impl<'a> Job<'a> {
             match name {
                 BATCH_MEMBER_HEADER => job.batch_member = value,
                 JOB_ID_HEADER if value.len() <= IDEMPOTENCY_KEY_BYTES_MAX => job.id = value,
+                TASK_HEADER => {
+                    job.task = task_name(value).unwrap_or_default().as_bytes();
+                    job.omits_task = !source.records_tasks;
+                }
                 // Otherwise subscriptions that read each other's history would never stop.
                 OUTCOME_HEADER => job.has_history = false,
                 b"redrive-origin" if source.is_redrive => job.origin_id = value,
@@ -83,7 +95,7 @@ impl<'a> Job<'a> {
             job.reply_to = &[];
         }
         if !job.has_history {
-            return (!job.reply_to.is_empty() || !job.batch_member.is_empty()).then_some(job);
+            return [job.reply_to, job.batch_member, job.task].iter().any(|it| !it.is_empty()).then_some(job);
         }
         if job.id.is_empty() {
             let key = original_idempotency_key(record, source.is_redrive);
@@ -108,12 +120,24 @@ impl<'a> Job<'a> {
         self.is_redriven
     }
 
+    /// Returns `true` if its history records name its task.
+    pub(crate) fn records_task(&self) -> bool {
+        self.has_history && !self.omits_task
+    }
+
+    /// Returns the fields that may enter a queue.
+    pub(super) fn stored(self) -> Self {
+        Self { task: if self.records_task() { self.task } else { &[] }, omits_task: false, ..self }
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let flags = [
             (self.has_history, HAS_HISTORY),
             (self.key.is_some(), HAS_KEY),
             (self.is_redriven, IS_REDRIVEN),
             (self.publisher != 0, HAS_PUBLISHER),
+            (!self.task.is_empty(), HAS_TASK),
+            (self.omits_task, OMITS_TASK),
         ];
         out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
         leb128::write(out, self.append_ns as u64);
@@ -124,6 +148,9 @@ impl<'a> Job<'a> {
         }
         if self.publisher != 0 {
             leb128::write(out, self.publisher);
+        }
+        if !self.task.is_empty() {
+            write_sized(out, self.task);
         }
     }
 
@@ -141,6 +168,8 @@ impl<'a> Job<'a> {
             reply_to: read_sized(rest)?,
             batch_member: read_sized(rest)?,
             publisher: if flags & HAS_PUBLISHER == 0 { 0 } else { leb128::read(rest)? },
+            task: if flags & HAS_TASK == 0 { &[] } else { read_sized(rest)? },
+            omits_task: flags & OMITS_TASK != 0,
         })
     }
 }

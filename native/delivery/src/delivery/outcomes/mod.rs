@@ -4,11 +4,13 @@
 //! until its destination has stored it. Destinations ignore repeats, so a crash neither loses nor
 //! duplicates one. Dead letters follow the same rule, with the dead records as their queue.
 //!
-//! `outcome` and `job` define what is kept, and `history` the records of a history topic. `purged` finds
+//! `outcome` and `job` define what is kept, and `history` the records of a history topic.
+//! `error_group` decides which errors of a task count as the same one. `purged` finds
 //! the records of purged jobs, and the log's `outcome_budget` bounds the queues.
 //! `progress/outcome_queues.rs` stores them, `subscription/outcome_router.rs` fills them, and
 //! `sprawl/broker/outcomes/` does the I/O. See `docs/design/outcomes.md`.
 
+mod error_group;
 mod history;
 mod job;
 mod outcome;

@@ -52,7 +52,8 @@ pub enum OutcomeKind {
 }
 
 impl OutcomeKind {
-    const ALL: [Self; 5] = [Self::Acknowledged, Self::Failed, Self::Expired, Self::Dead, Self::Cancelled];
+    /// All kinds, in the order of their numbers.
+    pub const ALL: [Self; 5] = [Self::Acknowledged, Self::Failed, Self::Expired, Self::Dead, Self::Cancelled];
 
     /// Returns the name in history records.
     #[must_use]
@@ -101,18 +102,18 @@ pub struct Outcome<'a> {
 impl<'a> Outcome<'a> {
     /// Returns each destination with the fields that it needs.
     pub(crate) fn route(self) -> impl Iterator<Item = (Destination, Self)> {
-        let Self { job, kind, output, .. } = self;
+        let (Self { kind, output, .. }, job) = (self, self.job.stored());
         let is_request = !job.reply_to.is_empty();
         let is_reply = is_request && output.may_reply && !output.json.is_empty();
         // Only the requester may read a reply. The history queue stores a result without the flag.
         let json = if is_request { &[] } else { output.json };
-        let unreplied = Self { output: Output { json, may_reply: true }, ..self };
+        let unreplied = Self { output: Output { json, may_reply: true }, job, ..self };
         let is_reported = !job.batch_member.is_empty() && kind.is_final();
         [
             job.has_history.then_some((Destination::History, unreplied)),
-            is_reply.then_some((Destination::Reply, Self { error: &[], ..self })),
+            is_reply.then_some((Destination::Reply, Self { error: &[], job, ..self })),
             is_reported
-                .then_some((Destination::Batch, Self { error: &[], output: Output::default(), ..self })),
+                .then_some((Destination::Batch, Self { error: &[], output: Output::default(), job, ..self })),
         ]
         .into_iter()
         .flatten()

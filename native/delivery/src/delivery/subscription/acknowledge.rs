@@ -128,6 +128,9 @@ impl Subscription {
             && matches!(action, AckAction::Nack(_) | AckAction::Defer(_))
             && !progress.is_dead(offset)
         {
+            if let (AckAction::Defer(_), Some(job)) = (action, progress.outcomes.jobs.get(&offset)) {
+                self.outcomes.tasks.add_release(job, reason);
+            }
             progress.outcomes.forget_job(offset);
         }
         if let Some(kind) = kind.filter(|_| done.is_ok()) {

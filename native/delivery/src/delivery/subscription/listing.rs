@@ -23,6 +23,8 @@ const PREVIEW_BYTES: usize = 256;
 pub struct ListRequest<'a> {
     /// The key to list; `None` for all.
     pub key: Option<&'a [u8]>,
+    /// The task to list; `None` for all.
+    pub task: Option<&'a str>,
     /// The state to list; `None` for all.
     pub state: Option<DeliveryState>,
     /// The first partition and offset to consider.
@@ -50,6 +52,8 @@ pub struct ListedRecord {
     pub publisher_id: Option<String>,
     /// For a redriven copy, the id of the original.
     pub origin_id: Option<String>,
+    /// The name of its task.
+    pub task: Option<String>,
     /// Its delivery state.
     pub state: RecordState,
 }
@@ -169,7 +173,7 @@ impl Lister<'_> {
     }
 
     fn list_batch(&mut self, source: &Source, batch: &Batch<'_>, from: u64) -> u64 {
-        let ListRequest { key, state: wanted, count_max, now_ns, .. } = *self.request;
+        let ListRequest { key, task, state: wanted, count_max, now_ns, .. } = *self.request;
         let (log, records, mut next) = (self.log, &mut self.step.records, batch.end());
         self.step.scanned_bytes +=
             self.subscription.visit_unsettled((log, source), batch, from, now_ns, |record, state| {
@@ -179,16 +183,20 @@ impl Lister<'_> {
                 if key.is_some() && record.key != key {
                     return;
                 }
+                let job = Job::of(record, 0, source.job_source(log, true)).unwrap_or_default();
+                if task.is_some_and(|task| task.as_bytes() != job.task) {
+                    return;
+                }
                 if records.len() >= count_max {
                     next = next.min(record.offset as u64);
                     return;
                 }
                 let value = record.value.unwrap_or_default();
-                let job = Job::of(record, 0, source.job_source(log, true)).unwrap_or_default();
                 let text = |id: &[u8]| str::from_utf8(id).ok().filter(|id| !id.is_empty()).map(str::to_owned);
                 records.push(ListedRecord {
                     publisher_id: text(job.id),
                     origin_id: text(job.origin_id),
+                    task: text(job.task),
                     position: (source.id(), record.offset as u64),
                     topic: source.topic_name(log, record).into(),
                     timestamp_ms: record.timestamp_ms,

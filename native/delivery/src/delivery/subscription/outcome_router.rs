@@ -7,6 +7,7 @@ use crate::delivery::outcomes::{
 };
 use crate::delivery::progress::LatestAttempt;
 use crate::delivery::ready_queue::ReadyQueue;
+use crate::delivery::task_stats::TaskStats;
 use crate::log::{Log, name_hash};
 use std::sync::Arc;
 
@@ -32,6 +33,8 @@ pub struct Outcomes {
     pub(super) dropped_count: u64,
     /// Its use of the node's budget, for each destination in `BOUNDED`.
     pub(super) charges: [Charge; BOUNDED.len()],
+    /// The outcomes by task, since they were last taken.
+    pub tasks: TaskStats,
     scratch: Vec<u8>,
 }
 
@@ -99,6 +102,7 @@ impl Outcomes {
     }
 
     pub(super) fn route(&mut self, (at, source): (u32, &mut Source), outcome: Outcome<'_>) {
+        self.tasks.add(&outcome);
         for (destination, outcome) in outcome.route() {
             self.enqueue((at, source), destination, &outcome);
         }

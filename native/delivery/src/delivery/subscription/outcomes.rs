@@ -24,7 +24,8 @@ impl Source {
         let records_generated_keys =
             log.records_generated_keys && log.replication.features.supports(Feature::JOB_PUBLISHERS);
         let topic = &log.topics().get(self.topic).name;
-        JobSource { topic, is_redrive: self.is_redrive, has_history, records_generated_keys }
+        let records_tasks = log.replication.features.supports(Feature::TASK_NAMES);
+        JobSource { topic, is_redrive: self.is_redrive, has_history, records_generated_keys, records_tasks }
     }
 
     /// Describes an unsettled record, unless its outcome is known to have no destination.

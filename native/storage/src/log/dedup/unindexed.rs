@@ -5,7 +5,7 @@
 
 use super::Deduplicator;
 use crate::arena::Slice;
-use crate::disk::{self, Corruption, KeyEntry, KeyQuery, Place};
+use crate::disk::{self, Corruption, KeyEntry, KeyQuery};
 use crate::log::memory::MemoryTier;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -44,7 +44,7 @@ impl UnindexedKeyBatches {
     ///
     /// # Errors
     /// A batch is corrupt.
-    pub fn find(&self, query: &KeyQuery) -> Result<Vec<Place>, Corruption> {
+    pub fn find(&self, query: &KeyQuery) -> Result<Vec<KeyEntry>, Corruption> {
         let parts: Vec<&[u8]> = self.slices.iter().map(|slice| &**slice).collect();
         let entries = disk::unindexed_entries(&parts, &self.keyed)?;
         if let Some(fingerprints) = &self.fingerprints {
@@ -54,7 +54,7 @@ impl UnindexedKeyBatches {
                 sorted
             });
         }
-        Ok(entries.iter().filter_map(|entry| query.matching(entry)).collect())
+        Ok(entries.into_iter().filter(|entry| query.matches(entry)).collect())
     }
 }
 

@@ -8,6 +8,8 @@ pub struct Feature(pub u64);
 impl Feature {
     /// Messages and queued outcomes name the publisher of their job.
     pub const JOB_PUBLISHERS: Self = Self(14);
+    /// Queued outcomes and history records name the task of their job.
+    pub const TASK_NAMES: Self = Self(14);
     /// A replacement also withdraws its job's redriven copies, and its message in another partition.
     pub const REMOTE_REPLACEMENTS: Self = Self(14);
 }
