@@ -179,11 +179,11 @@ def sqs_old_handles_delete_after_a_failover(nodes: SimulatedNodes, _: Path) -> N
     sqs.require("ReceiveMessage", QueueUrl="q", MaxNumberOfMessages=3, VisibilityTimeout=600)
     time.sleep(2)
     sqs.deployment.stop(sqs.leader("q"), is_graceful=False)
-    assert not sqs.require("DeleteMessageBatch", QueueUrl="q", Entries=entries[::2])["Failed"]
+    assert "Failed" not in sqs.require("DeleteMessageBatch", QueueUrl="q", Entries=entries[::2])
     counts = sqs.counts("q")
     assert sum(counts) == 5, counts
     assert sqs.receive("q")
-    assert not sqs.require("DeleteMessageBatch", QueueUrl="q", Entries=entries[1::2])["Failed"]
+    assert "Failed" not in sqs.require("DeleteMessageBatch", QueueUrl="q", Entries=entries[1::2])
     sqs.restart()
     time.sleep(5)
     assert (sqs.counts("q"), sqs.receive("q")) == ([0, 0], [])

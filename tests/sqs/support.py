@@ -92,7 +92,9 @@ class Queue:
                 {"Id": str(at), "MessageBody": body, **more}
                 for at, body in enumerate(bodies[start : start + 10])
             ]
-            assert not self.client.send_message_batch(QueueUrl=self.url, Entries=entries)["Failed"]
+            assert "Failed" not in self.client.send_message_batch(
+                QueueUrl=self.url, Entries=entries
+            )
 
     def receive(self, **more):
         defaults = {

@@ -140,7 +140,7 @@ def test_a_batch_of_old_handles_deletes_visible_and_received_messages(sqs):
     queue.set_visibility(queue.take(3)[0], 0)
     entries = [{"Id": one["Body"], "ReceiptHandle": one["ReceiptHandle"]} for one in old]
     for _ in range(2):
-        assert not sqs.delete_message_batch(QueueUrl=queue.url, Entries=entries)["Failed"]
+        assert "Failed" not in sqs.delete_message_batch(QueueUrl=queue.url, Entries=entries)
         assert (queue.counts(), queue.receive()) == ((0, 0, 0), [])
 
 
@@ -276,7 +276,7 @@ def test_the_delayed_groups_of_a_fifo_queue_keep_their_order_through_a_restart(n
             for body in sent[group]
         ]
         for batch in batched(entries, 10, strict=True):
-            assert not sqs.send_message_batch(QueueUrl=queue.url, Entries=batch)["Failed"]
+            assert "Failed" not in sqs.send_message_batch(QueueUrl=queue.url, Entries=batch)
         assert (queue.receive(WaitTimeSeconds=2), queue.counts()) == ([], (0, 0, 300))
         assert node.stop() == 0
         node.start()
@@ -364,6 +364,11 @@ def test_invalid_parameters_get_the_errors_of_sqs_and_store_nothing(sqs):
         (queue, "MissingParameter", {"body": ""}),
         (queue, "InvalidParameterValue", {"body": "x" * 1025}),
         (queue, "InvalidMessageContents", {"body": "\uffff"}),
+        (
+            queue,
+            "InvalidParameterValue",
+            {"MessageAttributes": {"a": text | {"StringValue": "\b"}}},
+        ),
         (queue, "InvalidParameterValue", {"DelaySeconds": 901}),
         (queue, "InvalidParameterValue", {"MessageDeduplicationId": "a"}),
         (queue, "InvalidParameterValue", {"MessageAttributes": {"AWS.x": text}}),

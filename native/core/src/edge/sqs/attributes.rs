@@ -3,7 +3,7 @@
 //! An attribute is a header of the same name, in base64 if it is binary. The other headers start with
 //! `aws.`, which SQS reserves.
 
-use super::error::{Error, invalid};
+use super::error::{Error, ErrorKind, invalid};
 use super::fields::{ITEMS_MAX, Map, Text, check_characters, excerpt, write_field, write_name};
 use crate::json::base64;
 use md5::{Digest, Md5};
@@ -91,8 +91,9 @@ impl<'a> Attribute<'a> {
             }
         };
         let text = text.as_deref().unwrap_or_default();
-        check_characters("a message attribute", data_type)?;
-        check_characters("a message attribute", text)?;
+        for part in [data_type, text] {
+            check_characters(ErrorKind::InvalidParameterValueException, "a message attribute", part)?;
+        }
         let is_valid = other.as_deref().is_none_or(str::is_empty)
             && (base_type(data_type) != "Number" || is_number(text));
         Self::new(name, data_type, text).filter(|_| is_valid).ok_or_else(|| {

@@ -211,7 +211,7 @@ pub(super) fn token<'t>(parameter: &str, value: Option<&'t str>) -> Result<Optio
 
 /// Rejects the characters that XML does not have, as SQS does.
 #[allow(clippy::needless_bitwise_bool)] // a branch would prevent vectorization
-pub(super) fn check_characters(what: &str, text: &str) -> Result<(), Error> {
+pub(super) fn check_characters(kind: ErrorKind, what: &str, text: &str) -> Result<(), Error> {
     let is_invalid =
         |it: &char| matches!(it, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}');
     if !text.bytes().fold(false, |found, byte| found | (byte < 0x20) | (byte == 0xef)) {
@@ -219,7 +219,7 @@ pub(super) fn check_characters(what: &str, text: &str) -> Result<(), Error> {
     }
     text.chars().find(is_invalid).map_or(Ok(()), |found| {
         let message = format!("{what} contains U+{:04X}, which SQS does not allow", u32::from(found));
-        Err(ErrorKind::InvalidMessageContents.with(message))
+        Err(kind.with(message))
     })
 }
 

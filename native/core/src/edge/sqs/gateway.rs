@@ -116,6 +116,10 @@ impl Entries {
             return Ok(());
         }
         for (opening, is_ok) in [(&b"{\"Successful\":["[..], true), (b"],\"Failed\":[", false)] {
+            // SQS omits an empty `Failed`, and programs test for its presence.
+            if !is_ok && self.results.iter().all(Result::is_ok) {
+                break;
+            }
             out.extend_from_slice(opening);
             for (id, result) in self.ids.iter().zip(&self.results).filter(|(_, it)| it.is_ok() == is_ok) {
                 begin_element(out);

@@ -110,7 +110,7 @@ impl Message<'_> {
             let max = queue.message_bytes_max;
             return Err(invalid(format!("the message has {size} bytes, but the queue's limit is {max}")));
         }
-        check_characters("the message body", body)?;
+        check_characters(ErrorKind::InvalidMessageContents, "the message body", body)?;
         let group_id = token("MessageGroupId", self.group_id.as_deref())?;
         let delay_s = in_range("DelaySeconds", self.delay_seconds, 0, DELAY_S_MAX)?.unwrap_or(queue.delay_s);
         if queue.is_fifo && delay_s > 0 {
