@@ -702,7 +702,7 @@ impl Subscription {
 
     fn measure_lag(&self, first: usize, cost_max: usize) -> (u64, i64, usize, usize) {
         let inner = self.engine.get().lock();
-        let lag = self.lock().partitions.measure_lag(&inner.edge.log, first, cost_max);
+        let lag = self.lock().measure_lag(&inner.edge.log, first, cost_max);
         (lag.backlog, lag.due_ns, lag.next, lag.cost)
     }
 
@@ -713,7 +713,7 @@ impl Subscription {
 
     fn due_count(&self, first: usize, count: usize, now_ns: i64) -> u64 {
         let inner = self.engine.get().lock();
-        self.lock().partitions.due_count(&inner.edge.log, first, count, now_ns)
+        self.lock().due_count(&inner.edge.log, first, count, now_ns)
     }
 
     #[getter]

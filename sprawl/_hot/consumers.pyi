@@ -177,7 +177,7 @@ class Request:
         """The consumer id of an HTTP request's worker."""
 
     @property
-    def limits(self) -> tuple[int, int, int, int, bool] | None:
+    def limits(self) -> tuple[int, int, int, int, bool, bool] | None:
         """The consumer, messages, bytes, lease and prefetch flag, or None once it has ended."""
 
     def start(self, has_acked: bool) -> None:

@@ -37,6 +37,8 @@ class Feature(IntEnum):
     """A subscription stores the steps, signals and output of its jobs in a private topic."""
     TASK_NAMES = 14
     """Queued outcomes and history records name their task, and peers count and filter by it."""
+    FIFO_BATCHES = 14
+    """A receive from a FIFO queue leases several messages of one group."""
 
 
 SUPPORTED_FEATURE_LEVEL: Final = BASE_FEATURE_LEVEL + 1

@@ -190,6 +190,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.AcknowledgeAsFollower("ack", ["one"], None, "", accepts_late=False),
         shard_rpc.Prefetch(7, "json", 10, 1_000, 1_000),
         shard_rpc.NamedPull(7, "json", 10, 1_000, 1_000, True, "worker-1"),
+        shard_rpc.Receive(7, "json", 10, 1_000, 1_000, False, ""),
         shard_rpc.CommitLeases(is_follower=False),
         shard_rpc.Heartbeat([("one", b"0.5"), ("other", None)], 1),
         shard_rpc.AcknowledgeLate("ack", ["one"], None, ""),

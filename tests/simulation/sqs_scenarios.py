@@ -124,7 +124,7 @@ def sqs_deduplication_lasts_five_minutes(nodes: SimulatedNodes, _: Path) -> None
             sqs.require("SendMessage", QueueUrl="q.fifo", MessageBody=body, MessageGroupId="g")
 
     send_both()
-    (first,) = sqs.receive("q.fifo")
+    (first,) = sqs.require("ReceiveMessage", QueueUrl="q.fifo")["Messages"]
     sqs.require("DeleteMessage", QueueUrl="q.fifo", ReceiptHandle=first["ReceiptHandle"])
     time.sleep(290)
     send_both()
@@ -165,6 +165,39 @@ def sqs_fifo_survives_failovers(nodes: SimulatedNodes, _: Path) -> None:
                 sqs.call("DeleteMessage", QueueUrl=name, ReceiptHandle=message["ReceiptHandle"])
         sqs.restart()
     assert list(received.items()) == list(sent.items())
+
+
+def sqs_fifo_batch_keeps_its_group_through_failovers(nodes: SimulatedNodes, _: Path) -> None:
+    """A new leader returns nothing of a group until the last lease of its batch has ended."""
+    sqs, name = _Sqs(nodes, 4), "q.fifo"
+    sqs.require("CreateQueue", QueueName=name, Attributes=_FIFO | {"VisibilityTimeout": "600"})
+    unsettled = [str(number) for number in range(40)]
+    for body in unsettled:
+        sqs.require("SendMessage", QueueUrl=name, MessageBody=body, MessageGroupId="g")
+
+    def settle(message: dict[str, Any], *, is_done: bool) -> None:
+        fields = {"QueueUrl": name, "ReceiptHandle": message["ReceiptHandle"]}
+        if is_done:
+            sqs.require("DeleteMessage", **fields)
+            unsettled.remove(message["Body"])
+        else:
+            sqs.require("ChangeMessageVisibility", **fields, VisibilityTimeout=0)
+
+    random = Random(int(os.environ.get("SPRAWL_SQS_SEED", "0")))
+    for is_graceful in (False, True, False, False):
+        batch = sqs.receive(name)
+        assert [one["Body"] for one in batch] == unsettled[:10], batch
+        first, *others = batch
+        random.shuffle(others)
+        settle(first, is_done=False)
+        for message in others[:4]:
+            settle(message, is_done=random.random() < 0.7)
+        sqs.deployment.stop(sqs.leader(name), is_graceful=is_graceful)
+        for at, message in enumerate(others[4:]):
+            assert sqs.receive(name) == []
+            assert sqs.counts(name) == [len(unsettled) - 5 + at, 5 - at]
+            settle(message, is_done=random.random() < 0.7)
+        sqs.restart()
 
 
 def sqs_old_handles_delete_after_a_failover(nodes: SimulatedNodes, _: Path) -> None:
@@ -258,6 +291,7 @@ SQS_SCENARIOS: Final = {
         sqs_deduplication_lasts_five_minutes,
         sqs_retries_complete_interrupted_changes,
         sqs_fifo_survives_failovers,
+        sqs_fifo_batch_keeps_its_group_through_failovers,
         sqs_old_handles_delete_after_a_failover,
         sqs_timeouts_do_not_wait_for_each_other,
         sqs_move_task_survives_a_failover,

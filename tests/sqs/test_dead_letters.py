@@ -54,6 +54,7 @@ def test_a_dead_letter_keeps_its_id_and_attributes(sqs):
     sent = queue.send("x", MessageAttributes=attributes)
     fail_all(queue, 1)
     queue.take(VisibilityTimeout=0)
+    assert queue.receive() == []
     (letter,) = dead.take()
     assert (letter["MessageId"], letter["MessageAttributes"]) == (sent["MessageId"], attributes)
     system = letter["Attributes"]
@@ -62,6 +63,42 @@ def test_a_dead_letter_keeps_its_id_and_attributes(sqs):
         "3",
     )
     queue.until_counts(0, 0, 0)
+
+
+@pytest.mark.parametrize("fifo", [False, True])
+def test_a_message_can_be_deleted_after_a_last_receive_without_a_visibility_timeout(sqs, fifo):
+    dead, more = Queue(sqs, fifo=fifo), {"ContentBasedDeduplication": "true"} if fifo else {}
+    queue = Queue(sqs, fifo=fifo, VisibilityTimeout=0, RedrivePolicy=dead.policy(1), **more)
+    queue.send_all(["failed", "deleted", "failed too"], MessageGroupId="a")
+    received = {one["Body"]: one for one in queue.receive()}
+    assert (len(received), queue.counts()) == (3, (3, 0, 0))
+    # An edit restores the progress, as a restart does.
+    sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"MaximumMessageSize": "2048"})
+    queue.delete(received["deleted"])
+    assert (queue.counts(), dead.counts()) == ((2, 0, 0), (0, 0, 0))
+    assert queue.receive() == []
+    assert bodies(dead.take(2)) == ["failed", "failed too"]
+    queue.until_counts(0, 0, 0)
+
+
+def test_the_dead_letters_of_a_fifo_batch_keep_their_order(sqs):
+    dead = Queue(sqs, fifo=True)
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true", RedrivePolicy=dead.policy(1))
+    queue.send_all(list("12345"), MessageGroupId="a")
+    first, second, third, fourth = queue.receive(MaxNumberOfMessages=4)
+    queue.set_visibility(fourth, 0)
+    queue.delete(second)
+    queue.set_visibility(first, 0)
+    dead.until_counts(1, 0, 0)
+    assert queue.receive() == []
+    queue.set_visibility(third, 0)
+    (last,) = queue.take()
+    dead.until_counts(3, 0, 0)
+    sqs.start_message_move_task(SourceArn=dead.arn)
+    until_task_is(dead, "COMPLETED")
+    assert (last["Body"], queue.receive()) == ("5", [])
+    queue.delete(last)
+    assert bodies(queue.take(3)) == ["1", "3", "4"]
 
 
 @pytest.mark.parametrize("scope", ["queue", "messageGroup"])

@@ -14,8 +14,9 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from sprawl._native import slot_of
-from tests.sqs.support import SOURCES, Queue, connect, endpoint, start_cluster
+from tests.sqs.support import SOURCES, Queue, bodies, connect, endpoint, start_cluster
 from tests.support import needs
+from tests.support.api.calls import ask
 from tests.support.nodes.cluster import until_all_vote
 from tests.support.nodes.sharded import slot_rows
 from tests.support.polling import until
@@ -190,3 +191,25 @@ def test_a_framework_loses_no_job_and_keeps_the_order_of_groups(cluster, framewo
                 first_runs = list(dict.fromkeys(ran)) if name == fifo.name else sorted(set(ran))
                 # The last send may have been stored without a confirmation.
                 assert first_runs in (sent, [*sent, len(sent)])
+
+
+def test_a_fifo_batch_keeps_its_group_through_a_killed_leader(nodes):
+    cluster = start_cluster(nodes, 4)
+    until(lambda: sum(one["voter"] for one in ask(cluster[0], "/v1/cluster")["members"]) >= 3)
+    leader_id = slot_rows(cluster[0])[slot_of("jobs.fifo", 0)]["leader"]
+    leader, survivor, *_ = sorted(cluster, key=lambda node: node.name != leader_id)
+    with closing(connect(survivor, attempts=20)) as sqs:
+        attributes = {"ContentBasedDeduplication": "true", "VisibilityTimeout": 600}
+        queue = Queue(sqs, "jobs.fifo", fifo=True, **attributes)
+        queue.send_all(list("abcdefg"), MessageGroupId="g")
+        first, second, third, fourth = queue.receive(MaxNumberOfMessages=4, WaitTimeSeconds=20)
+        queue.set_visibility(first, 0)
+        queue.delete(third)
+        leader.kill()
+        queue.send("other", MessageGroupId="other")
+        assert (bodies(queue.take()), queue.receive()) == (["other"], [])
+        queue.until_counts(4, 3, 0)
+        queue.delete(fourth)
+        assert queue.receive() == []
+        queue.set_visibility(second, 0)
+        assert bodies(queue.receive(WaitTimeSeconds=20)) == list("abefg")

@@ -240,25 +240,74 @@ def test_long_polls_keep_waiting_while_their_queue_is_edited(sqs, servers, fifo)
         assert [len(one.result()["Messages"]) for one in polls] == [1] * len(polls)
 
 
-def test_a_fifo_queue_delivers_one_message_of_a_group_at_a_time(sqs):
+def test_a_fifo_receive_returns_the_messages_of_a_group_together(sqs):
     queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true")
     numbers = [
-        queue.send(body, MessageGroupId=body[0])["SequenceNumber"] for body in ("a1", "a2", "b1")
+        queue.send(body, MessageGroupId=body[0])["SequenceNumber"]
+        for body in ("a1", "b1", "a2", "a3", "a4", "b2")
     ]
     assert numbers == sorted(set(numbers))
-    first, other = queue.take(2)
-    assert (bodies([first, other]), queue.receive()) == (["a1", "b1"], [])
-    queue.until_counts(1, 2, 0)
+    first, second, third = queue.receive(MaxNumberOfMessages=3)
+    assert bodies([first, second, third]) == ["a1", "a2", "a3"]
+    assert (bodies(queue.receive()), queue.receive()) == (["b1", "b2"], [])
+    queue.until_counts(1, 5, 0)
     system = first["Attributes"]
     assert (system["MessageGroupId"], system["SequenceNumber"]) == ("a", numbers[0])
     assert system["MessageDeduplicationId"] == hashlib.sha256(b"a1").hexdigest()
+
     queue.set_visibility(first, 0)
-    (again,) = queue.take()
+    queue.delete(second)
+    assert (queue.receive(), queue.counts()) == ([], (2, 3, 0))
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(queue.receive, WaitTimeSeconds=20)
+        queue.set_visibility(third, 0)
+        again = waiting.result()
+    assert bodies(again) == ["a1", "a3", "a4"]
+    assert [one["Attributes"]["ApproximateReceiveCount"] for one in again] == ["2", "2", "1"]
     with fails_with("InvalidParameterValue", "expired"):
         queue.delete(first)
-    queue.delete(again)
-    queue.delete(again)
-    assert bodies([again, *queue.take()]) == ["a1", "a2"]
+    for message in (*reversed(again), again[0]):
+        queue.delete(message)
+    assert queue.counts() == (0, 2, 0)
+
+
+def test_an_http_pull_gets_one_message_of_a_fifo_group(sqs, servers):
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true")
+    queue.send_all(list("123"), MessageGroupId="a")
+    (pulled,) = call(servers[0], "POST", f"subscriptions/{queue.name}:pull").json()["messages"]
+    assert (pulled["payload"], queue.receive()) == ("1", [])
+    call(servers[0], "POST", f"subscriptions/{queue.name}:ack", ack_ids=[pulled["ack_id"]])
+    assert bodies(queue.receive()) == ["2", "3"]
+
+
+def test_the_partitions_of_a_fifo_queue_return_batches_from_every_leader(sqs, servers):
+    name = f"q-{uuid.uuid4().hex[:12]}.fifo"
+    call(servers[0], "PUT", f"topics/{name}", partitions=8, sqs_queue=True)
+    queue = Queue(sqs, name, fifo=True, ContentBasedDeduplication="true")
+    for group in "abcdefghijkl":
+        sent = [f"{group}{number}" for number in range(10)]
+        queue.send_all(sent, MessageGroupId=group)
+        assert bodies(queue.receive(WaitTimeSeconds=20)) == sent
+
+
+def test_the_delayed_messages_of_a_fifo_queue_are_not_due(sqs, servers):
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true", DelaySeconds=900)
+
+    def counts():
+        stats = call(servers[0], "GET", f"subscriptions/{queue.name}").json()
+        return stats["due"], stats["states"]["waiting"], stats["backlog"]
+
+    for body in ("a1", "a2", "b1"):
+        queue.send(body, MessageGroupId=body[0])
+    assert (counts(), queue.counts()) == ((0, 0, 3), (0, 0, 3))
+    listed = call(servers[0], "GET", f"subscriptions/{queue.name}/messages?state=delayed")
+    assert len(listed.json()["messages"]) == 3
+    assert queue.receive() == []
+    queue.send("c1", MessageGroupId="c")
+    assert (counts(), queue.counts()) == ((0, 0, 4), (0, 0, 4))
+    sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"DelaySeconds": "0"})
+    assert sorted(bodies(queue.receive(WaitTimeSeconds=5))) == ["a1", "a2", "b1", "c1"]
+    assert counts() == (4, 0, 4)
 
 
 @pytest.mark.long

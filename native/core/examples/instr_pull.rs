@@ -22,6 +22,7 @@ fn main() {
     subscription.adopt_all(&log);
     let request = PullRequest {
         is_prefetch: false,
+        is_sqs_receive: false,
         messages_max: KEYS.into(),
         bytes_max: 1 << 20,
         lease_ns: 30_000_000_000,

@@ -69,6 +69,7 @@ struct PyPullOptions {
     lease_ns: i64,
     is_stream: bool,
     is_prefetch: bool,
+    is_sqs_receive: bool,
 }
 
 impl PyPullOptions {
@@ -80,9 +81,10 @@ impl PyPullOptions {
             "ws-json" => Form::WsJson,
             other => return Err(PyValueError::new_err(format!("unsupported subscription format {other}"))),
         };
-        let Self { consumer, lease_ns, is_stream, is_prefetch, .. } = self;
+        let Self { consumer, lease_ns, is_stream, is_prefetch, is_sqs_receive, .. } = self;
         let (messages_max, bytes_max) = (self.messages_max.max(0) as u64, self.bytes_max.max(0) as usize);
-        let limits = PullRequest { messages_max, bytes_max, lease_ns, form, consumer, is_prefetch };
+        let limits =
+            PullRequest { messages_max, bytes_max, lease_ns, form, consumer, is_prefetch, is_sqs_receive };
         Ok(PullOptions { limits, is_stream, ..PullOptions::default() })
     }
 }
@@ -358,9 +360,9 @@ impl ConsumerQueues {
         }
     }
 
-    fn limits(&self, id: RequestId) -> Option<(u32, u64, usize, i64, bool)> {
+    fn limits(&self, id: RequestId) -> Option<(u32, u64, usize, i64, bool, bool)> {
         let it = self.lock().limits(id)?;
-        Some((it.consumer, it.messages_max, it.bytes_max, it.lease_ns, it.is_prefetch))
+        Some((it.consumer, it.messages_max, it.bytes_max, it.lease_ns, it.is_prefetch, it.is_sqs_receive))
     }
 
     fn requeue(&self, id: RequestId) -> bool {

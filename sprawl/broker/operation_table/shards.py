@@ -10,6 +10,7 @@ from sprawl.broker.operation_table.promotion import promote_as_leader, promote_l
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.admin import locate_delays
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
+from sprawl.common.features import Feature
 from sprawl.delivery.rpc import messages
 from sprawl.delivery.rpc.messages import CursorEntry, Response
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -57,6 +58,10 @@ class ShardHandlers:
         self.interests: Final = broker.storage.interests
         self.idempotent_pulls: Final = broker.consumers.idempotent_pulls
         self.wait_durable: Final = broker.wait_durable
+
+    def supports(self, feature: Feature) -> bool:
+        """Return whether every member supports a feature."""
+        return self._broker.view.cluster.supports(feature)
 
     async def serve_shard(self, live: LiveSubscription, request: messages.Request) -> Response:
         """Run a request on the partitions that ``live`` serves on this node."""

@@ -54,11 +54,11 @@ async def _count(it: Execution, live: LiveSubscription) -> requests.QueueCounts:
         live.expire_leases()
     stats = await it.broker.delivery.stats(live)
     # Unlike `due`, this includes the messages that wait for an earlier one of their FIFO group.
-    visible = max(stats.backlog - stats.scheduled - stats.in_flight - stats.dead, 0)
-    delayed = 0
-    if visible and (delay_ns := live.config.fifo_delay_ns):
-        delayed = min(await _count_recent(it, live, delay_ns), visible)
-    return requests.QueueCounts(visible - delayed, stats.in_flight, stats.scheduled + delayed)
+    unleased, delayed = max(stats.backlog - stats.in_flight - stats.dead, 0), stats.scheduled
+    if unleased > delayed and (delay_ns := live.config.fifo_delay_ns):
+        # The statistics count such a message as blocked, even within the queue's delay.
+        delayed = max(delayed, min(await _count_recent(it, live, delay_ns), unleased))
+    return requests.QueueCounts(max(unleased - delayed, 0), stats.in_flight, delayed)
 
 
 async def _describe(it: Execution, op: requests.DescribeQueue) -> requests.QueueDescription:

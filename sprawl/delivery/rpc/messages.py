@@ -290,6 +290,10 @@ class NamedPull(Pull, tag=64):
     worker: Annotated[str, Meta(max_length=WORKER_NAME_LENGTH_MAX)]
 
 
+class Receive(NamedPull, tag=65):
+    """Like ``NamedPull``, for a ``ReceiveMessage``. It needs ``Feature.FIFO_BATCHES``."""
+
+
 class ListTotals(_Request, tag=24):
     """Return the ``PartitionTotals`` of the receiver's partitions."""
 
@@ -384,6 +388,7 @@ Request = (
     Pull
     | Prefetch
     | NamedPull
+    | Receive
     | Acknowledge
     | AcknowledgeLate
     | AcknowledgeAsFollower

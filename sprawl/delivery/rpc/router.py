@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol
 
+from sprawl.common.features import FeatureSupport
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import (
     Address,
@@ -31,7 +32,7 @@ class CommitConfirmation(Protocol):
         """Wait until the result of ``sync_as_leader`` is committed. Raises Timeout."""
 
 
-class ShardRouter(Protocol):
+class ShardRouter(FeatureSupport, Protocol):
     """Routes requests to slot leaders, including this node. Implemented by ``LocalShards``."""
 
     @property

@@ -14,6 +14,7 @@ from itertools import count
 from typing import Any, Final, Protocol, cast
 
 from sprawl._native import AckRequest
+from sprawl.common.features import Feature
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
@@ -43,6 +44,7 @@ from sprawl.delivery.rpc.messages import (
     Pull,
     Query,
     ReadStarts,
+    Receive,
     ReportPulls,
     Request,
     ReservePullId,
@@ -159,6 +161,10 @@ class LocalShards:
     def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
         """Group ``slots`` by leader. The key None holds leaderless slots."""
         return {node_id: led & slots for node_id, led in self._leaders.led().items() if led & slots}
+
+    def supports(self, feature: Feature) -> bool:
+        """Return whether every member supports a feature."""
+        return self._broker.supports(feature)
 
     def new_consumer(self) -> int:
         """Allocate an unused consumer id."""
@@ -329,6 +335,7 @@ class LocalShards:
             bytes_max=take.bytes_max,
             lease_ns=take.lease_ns,
             is_prefetch=is_prefetch,
+            is_sqs_receive=isinstance(take, Receive),
         )
         try:
             # Respond early during a slow disk read, so that the owner can try other shards.

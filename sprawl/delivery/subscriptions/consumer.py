@@ -20,6 +20,7 @@ class PullOptions:
     """A consumer's pull parameters. For a stream, the limits apply to all unacked messages.
 
     With ``is_prefetch``, a lease that expires before the consumer starts it uses no attempt.
+    With ``is_sqs_receive``, a FIFO queue may lease several messages of one group.
     With ``suspends_keys``, a shard leases nothing, and only reports the leases of its keys.
     """
 
@@ -30,6 +31,7 @@ class PullOptions:
     lease_ns: int
     is_stream: bool = False
     is_prefetch: bool = False
+    is_sqs_receive: bool = False
     suspends_keys: bool = False
 
 

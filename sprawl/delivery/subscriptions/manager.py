@@ -17,6 +17,7 @@ from typing import Final, Literal, Protocol
 from sprawl._hot.consumers import QueueDriver
 from sprawl._native import Engine as NativeEngine
 from sprawl._native import Subscription
+from sprawl.common.features import FeatureSupport
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.rpc.messages import (
     CursorEntry,
@@ -96,7 +97,7 @@ class PullIdQueries(Protocol):
         """End a direct pull on this node for its repeat, and return its batch."""
 
 
-class Broker(Protocol):
+class Broker(FeatureSupport, Protocol):
     """The broker operations needed to handle subscription requests from other nodes."""
 
     @property

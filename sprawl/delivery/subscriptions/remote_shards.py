@@ -19,6 +19,7 @@ from typing import Final, cast
 from msgspec import structs
 
 from sprawl._hot.consumers import Request as QueuedRequest
+from sprawl.common.features import Feature
 from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.health import DeliveryHealth
@@ -45,6 +46,7 @@ from sprawl.delivery.rpc.messages import (
     PromotedRetries,
     PromoteRetries,
     Pull,
+    Receive,
     RejectedLetter,
     ReportPulls,
     Request,
@@ -284,13 +286,14 @@ class RemoteShards:
     async def _pull_for(self, request: QueuedRequest, poll_all: bool) -> None:
         live = self._live
         while (limits := request.limits) is not None:
-            consumer, messages_max, bytes_max, lease_ns, is_prefetch = limits
+            consumer, messages_max, bytes_max, lease_ns, is_prefetch, is_sqs_receive = limits
             options = PullOptions(
                 consumer=consumer,
                 messages_max=messages_max,
                 bytes_max=bytes_max,
                 lease_ns=lease_ns,
                 is_prefetch=is_prefetch,
+                is_sqs_receive=is_sqs_receive,
             )
             try:
                 batch = await self.take(options, poll_all=poll_all)
@@ -444,9 +447,12 @@ class RemoteShards:
             min(options.bytes_max, _BYTES_MAX),
             options.lease_ns,
         )
-        if self._live.config.history and node_id != self._router.node_id:
-            worker = self._live.worker_name(options.consumer)
-            request: Pull = NamedPull(*fields, options.is_prefetch, worker)
+        is_named = self._live.config.history and node_id != self._router.node_id
+        worker = self._live.worker_name(options.consumer) if is_named else ""
+        if options.is_sqs_receive and self._router.supports(Feature.FIFO_BATCHES):
+            request: Pull = Receive(*fields, options.is_prefetch, worker)
+        elif is_named:
+            request = NamedPull(*fields, options.is_prefetch, worker)
         else:
             request = (Prefetch if options.is_prefetch else Pull)(*fields)
         # Unmark while the request is in flight. The response says whether there is more.

@@ -1456,6 +1456,7 @@ fn subscriptions_wait_for_offsets_skipped_by_recovery() {
         (AckKeys::new(&[(0, [7; 16])]), Clock::default(), EncodeCache::default());
     let ask = PullRequest {
         is_prefetch: false,
+        is_sqs_receive: false,
         messages_max: 9,
         bytes_max: 1 << 20,
         lease_ns: SECOND,

@@ -11,7 +11,8 @@
 //! | `delays` | Delayed and not yet due | A watermark and offset ranges |
 //!
 //! Invariants:
-//! - With key order, only the *blocker* of a key is leased. A delayed record competes for that once it is due.
+//! - With key order, only the *blocker* of a key is leased, except for its `followers` in a FIFO queue. A delayed
+//!   record competes for the key once it is due.
 //! - With fair delivery, keys are served round-robin, and a record is leased only in the *turn* of its key.
 //! - At most `in_flight_max` records are leased, and `SUBSCRIPTION_OPEN_MAX` are open.
 //!
@@ -40,6 +41,7 @@ mod expired_leases;
 mod failed_records;
 mod failures;
 mod filtered;
+mod followers;
 mod held_ranges;
 mod inspect;
 mod invalid;
@@ -324,7 +326,7 @@ impl Progress {
     /// Returns the number of records waiting to be dead-lettered.
     #[must_use]
     pub fn dead_count(&self) -> usize {
-        self.open.dead().len() + self.keys.early_dead().count()
+        self.open.dead().len()
     }
 
     /// Returns `true` if the in-flight limit is reached.
@@ -437,8 +439,9 @@ impl Progress {
                 Status::InFlight { until_ns: leased_until_ns, consumer: RESTORED_CONSUMER }
             }
             _ if attempts.are_used_up(policy) => Status::Dead(Cause::Attempts),
-            Some(Saved::Open { until_ns, .. }) if until_ns.min(origin.expiry_ns) > now_ns => {
-                Status::Waiting { until_ns: until_ns.min(origin.expiry_ns) }
+            Some(Saved::Open { until_ns, .. }) => {
+                let until_ns = policy.limit_wait(until_ns, origin, attempts).min(origin.expiry_ns);
+                if until_ns > now_ns { Status::Waiting { until_ns } } else { Status::Ready }
             }
             _ => Status::Ready,
         };
@@ -503,13 +506,11 @@ impl Progress {
             }
             return;
         }
-        if let Some(held) = self.keys.early.get_mut(&offset) {
-            held.status = status;
-            self.open.note_changed(offset);
-            self.open.due_ns = self.open.due_ns.min(status.until_ns());
-            return;
+        if self.keys.is_follower(&self.open, offset) {
+            self.keys.set_follower_status(&mut self.open, offset, status);
+        } else {
+            self.open.set_status(offset, status);
         }
-        self.open.set_status(offset, status);
     }
 
     /// Settles the next scanned record without delivering it.

@@ -4,6 +4,7 @@
 //! stay listed until settled. With a hold, retention deletes only settled records.
 
 mod delays;
+mod fifo_model;
 mod job_model;
 mod job_state;
 mod key_limits;
@@ -336,6 +337,7 @@ impl Harness {
         self.consumer += 1;
         let ask = PullRequest {
             is_prefetch: false,
+            is_sqs_receive: false,
             messages_max,
             bytes_max,
             lease_ns: LEASE,
@@ -704,6 +706,7 @@ fn scan_budget_is_shared_by_all_partitions() {
     let Harness { log, clock, encoded, keys, subscription, now_ns, .. } = &mut harness;
     let ask = PullRequest {
         is_prefetch: false,
+        is_sqs_receive: false,
         messages_max: 9,
         bytes_max: 1 << 20,
         lease_ns: LEASE,

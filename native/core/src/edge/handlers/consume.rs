@@ -194,6 +194,7 @@ impl ConsumerRequest {
             form: Form::Json,
             consumer: 0,
             is_prefetch: false,
+            is_sqs_receive: false,
         };
         let wait_ns = body.wait_s.map_or(0, nanoseconds);
         let pull = (verb == "pull").then(|| PullOptions { limits, wait_ns, ..PullOptions::default() });
@@ -211,8 +212,9 @@ impl ConsumerRequest {
         parsed.worker_name = header("worker-name").unwrap_or_default().to_vec();
         if let Some(pull) = &mut parsed.pull {
             pull.limits.is_prefetch = header("prefetch").is_some_and(|it| it.eq_ignore_ascii_case(b"true"));
+            pull.limits.is_sqs_receive = header(sqs::MARKER_HEADER).is_some();
             // The shortest lease stands for a visibility timeout of 0, so that every version accepts the pull.
-            if pull.limits.lease_ns <= nanoseconds(LEASE_S_MIN) && header(sqs::MARKER_HEADER).is_some() {
+            if pull.limits.lease_ns <= nanoseconds(LEASE_S_MIN) && pull.limits.is_sqs_receive {
                 pull.limits.lease_ns = 1;
             }
             parsed.pull_id = header("pull-id").map(<[u8]>::to_vec);

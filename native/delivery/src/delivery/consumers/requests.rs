@@ -67,6 +67,7 @@ impl Default for PullOptions {
             form: Form::Json,
             consumer: 0,
             is_prefetch: false,
+            is_sqs_receive: false,
         };
         Self { limits, is_stream: false, wait_ns: 0, expires_ns: i64::MAX, is_local: false, is_task: false }
     }

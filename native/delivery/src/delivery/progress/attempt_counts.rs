@@ -6,7 +6,7 @@ use super::Policy;
 const UNSTARTED: u8 = 1;
 /// The consumer of the latest lease must report the start before it runs the record.
 const NEEDS_CONFIRMATION: u8 = 2;
-/// The latest lease has expired.
+/// The latest lease has expired. Without [`TIMED_OUT`], see [`Attempts::await_receive`].
 const EXPIRED: u8 = 4;
 /// The latest attempt that has ended was ended by a lease timeout.
 const TIMED_OUT: u8 = 8;
@@ -36,8 +36,30 @@ impl Attempts {
         self.delivered - self.untried
     }
 
+    /// Returns `true` if the record is dead once it has no lease.
     pub(super) fn are_used_up(self, policy: &Policy) -> bool {
+        self.are_at_limit(policy) && !self.awaits_receive()
+    }
+
+    pub(super) fn are_at_limit(self, policy: &Policy) -> bool {
         policy.attempts_max != 0 && self.count() >= policy.attempts_max
+    }
+
+    fn awaits_receive(self) -> bool {
+        self.flags & (EXPIRED | TIMED_OUT) == EXPIRED
+    }
+
+    /// Keeps a record of an SQS queue ready after its last attempt, so that a late ack can still settle it.
+    /// It becomes dead when a pull reaches it.
+    ///
+    /// No other state has this combination of flags. Version 0.7.0 ignores it, and makes the record dead at once.
+    pub(super) fn await_receive(&mut self) {
+        self.flags = self.flags & !TIMED_OUT | EXPIRED;
+    }
+
+    /// Reverses [`Attempts::await_receive`].
+    pub(super) fn use_up(&mut self) {
+        self.flags |= TIMED_OUT;
     }
 
     /// Returns `true` if the consumer of the latest lease may not run the record until it reports the start.
@@ -103,7 +125,9 @@ impl Attempts {
 
     /// Ends the lease by a timeout, and refunds it if it was not started.
     pub(super) fn expire(&mut self) {
-        self.flags |= EXPIRED | TIMED_OUT;
+        if !self.awaits_receive() {
+            self.flags |= EXPIRED | TIMED_OUT;
+        }
         if self.is_unstarted() {
             self.refund_timeout();
         }

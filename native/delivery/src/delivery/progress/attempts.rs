@@ -17,6 +17,30 @@ impl Progress {
         *attempts
     }
 
+    /// Keeps a record that was just leased from becoming dead when that lease expires.
+    pub(crate) fn keep_until_next_pull(&mut self, policy: &Policy, offset: u64) {
+        let attempts = self.attempts(offset);
+        if attempts.are_at_limit(policy) {
+            attempts.await_receive();
+        }
+    }
+
+    /// Makes a ready record dead if it has no attempts left, together with the next such records of its key.
+    /// Returns `true` if it did.
+    pub(crate) fn fail_if_exhausted(&mut self, policy: &Policy, offset: u64) -> bool {
+        let is_exhausted = |open: &&Open| open.attempts.are_at_limit(policy);
+        let Some(key) = self.open.get(offset).filter(is_exhausted).map(|open| open.key) else { return false };
+        let followers =
+            self.keys.queues.get(key).into_iter().flat_map(|queue| queue.early.range(offset + 1..));
+        let exhausted = followers.take_while(|at| self.keys.early.get(*at).filter(is_exhausted).is_some());
+        for offset in [offset].into_iter().chain(exhausted.copied()).collect::<Vec<_>>() {
+            self.attempts(offset).use_up();
+            self.keys.end_turn(&mut self.open, offset);
+            self.set_status(offset, Status::Dead(Cause::Attempts));
+        }
+        true
+    }
+
     /// Sets when the TTL of a record ends. No retry delay lasts longer, so an expired record does not block its key.
     pub(crate) fn set_expiry(&mut self, offset: u64, expiry_ns: i64) {
         let Some(open) = self.find(offset) else { return };
@@ -84,9 +108,11 @@ impl Progress {
         }
         if offset < self.next {
             if let Err(stale) = self.in_flight(offset, attempt) {
-                let is_newer =
-                    |open: &Open| open.status == Status::Ready && open.attempts.delivered < attempt;
-                self.open.get(offset).filter(|open| is_newer(open) && until_ns > now_ns).ok_or(stale)?;
+                let is_newer = |open: &Open| {
+                    matches!(open.status, Status::Ready | Status::Withheld)
+                        && open.attempts.delivered < attempt
+                };
+                self.find(offset).filter(|open| is_newer(open) && until_ns > now_ns).ok_or(stale)?;
             }
             self.settle(offset);
             return Ok(());
@@ -179,7 +205,12 @@ impl Progress {
             return;
         }
         let until_ns = self.find(offset).map_or(until_ns, |open| until_ns.min(open.expiry_ns));
-        let status = if self.attempts(offset).are_used_up(policy) {
+        let is_last = self.attempts(offset).are_used_up(policy);
+        let status = if is_last && policy.is_fifo_queue() && self.may_follow_live_record(offset) {
+            // Its dead letter must not overtake that record's.
+            self.attempts(offset).await_receive();
+            Status::Ready
+        } else if is_last {
             Status::Dead(Cause::Attempts)
         } else if until_ns <= now_ns {
             Status::Ready
@@ -245,8 +276,7 @@ impl Progress {
     /// Returns `true` if any record is waiting to be dead-lettered.
     #[must_use]
     pub fn has_dead(&self) -> bool {
-        let may_have_others = !self.resumed.listed.is_empty() || !self.keys.early.is_empty();
-        !self.open.dead().is_empty() || may_have_others && self.dead().next().is_some()
+        !self.open.dead().is_empty() || !self.resumed.listed.is_empty() && self.dead().next().is_some()
     }
 
     /// Returns the offset, attempt count and cause of each record waiting to be dead-lettered.
@@ -262,19 +292,18 @@ impl Progress {
                 _ => None,
             }
         });
-        dead.chain(self.keys.early_dead()).chain(ahead)
+        dead.chain(ahead)
     }
 
     /// Returns `true` if a record is waiting to be dead-lettered.
     pub(crate) fn is_dead(&self, offset: u64) -> bool {
         matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..)))
-            || (self.open.get(offset).or_else(|| self.keys.early.get(&offset)))
-                .is_some_and(|open| matches!(open.status, Status::Dead(_)))
+            || self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)))
     }
 
     /// Makes the restored leases last until `until_ns` at least. Returns `true` if any was extended.
     pub(crate) fn prolong_leases(&mut self, until_ns: i64) -> bool {
-        let open = self.open.iter().chain(&self.keys.early).filter_map(|(offset, open)| match open.status {
+        let open = self.open.iter().filter_map(|(offset, open)| match open.status {
             Status::InFlight { until_ns, consumer: RESTORED_CONSUMER } => Some((*offset, until_ns)),
             _ => None,
         });

@@ -79,13 +79,8 @@ impl Progress {
                 DeliveryState::Waiting => {}
             }
         }
-        let early_leased = self.keys.early_leases().count();
-        let early_dead = self.keys.early_dead().count();
-        counts.leased += early_leased as u64;
-        counts.dead += early_dead as u64;
-        counts.blocked += self.keys.queues.blocked_count()
-            + self.keys.queues.delayed_count()
-            + (self.keys.early.len() - early_leased - early_dead) as u64;
+        counts.blocked += self.keys.blocked_count() + self.keys.early.len() as u64;
+        self.unpostponed(policy, now_ns).for_each(|(count, due_ns)| counts.add_delayed(count, due_ns));
         let mut is_exact = self.are_states_known(policy);
         if let Some(schedule) = &self.delays.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
@@ -95,6 +90,21 @@ impl Progress {
             is_exact &= due_ns > now_ns;
         }
         is_exact
+    }
+
+    /// Finds the records that only the queue's delay keeps from a pull, and that no pull has postponed yet.
+    /// Returns their number and first due time for each key.
+    fn unpostponed(&self, policy: &Policy, now_ns: i64) -> impl Iterator<Item = (u64, i64)> {
+        let limit = if policy.delay_ns > 0 { QUEUES_MAX } else { 0 };
+        let is_early = move |append_ns: i64| policy.is_within_delay(append_ns, now_ns);
+        let ready = self.open.ready().iter().take(limit).filter_map(|offset| self.open.get(*offset));
+        let ready = ready.filter(move |open| !open.was_delayed && is_early(open.since_ns));
+        let queues = self.keys.queues.pending().take(limit).filter_map(|key| self.keys.queues.get(key));
+        let held = queues.filter(|queue| !queue.is_blocked).filter_map(move |queue| {
+            let due_count = queue.held.partition_point(|held| !is_early(held.append_ns));
+            Some((queue.backlog()?.count - due_count as u64, queue.held.get(due_count)?.append_ns))
+        });
+        ready.map(|open| (1, open.since_ns)).chain(held).map(|(count, ns)| (count, ns + policy.delay_ns))
     }
 
     /// Returns an upper bound for the due times of the retries, which is at least `now_ns`.
@@ -108,11 +118,12 @@ impl Progress {
     }
 
     /// Counts the scanned records that wait for the end of a delay or for a retry.
-    pub(crate) fn not_due_count(&self, now_ns: i64) -> u64 {
+    pub(crate) fn not_due_count(&self, policy: &Policy, now_ns: i64) -> u64 {
         let waiting = self.open.waiting().iter().filter_map(|offset| self.open.get(*offset));
         let restored = self.resumed.listed.range(self.next..).map(|(_, saved)| saved.waits_until_ns());
         let listed = waiting.map(|open| open.status.until_ns()).chain(restored).filter(|ns| *ns > now_ns);
         listed.count() as u64
+            + self.unpostponed(policy, now_ns).map(|(count, _)| count).sum::<u64>()
             + u64::from(self.parked.count_after(now_ns, |record| record.attempts.delivered > 0).total)
             + self.delays.schedule.as_ref().map_or(0, |schedule| schedule.count_after(now_ns).0)
     }
@@ -126,18 +137,16 @@ impl Progress {
 
     /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.
     pub(crate) fn lease_holders(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
-        self.listed_statuses(0..u64::MAX).chain(self.keys.early_leases()).filter_map(|(offset, status, _)| {
-            match status {
-                Status::InFlight { consumer, .. } => {
-                    let lease = self.leases().info(offset);
-                    Some((
-                        if consumer == RESTORED_CONSUMER { lease.worker } else { consumer },
-                        lease.leased_ns,
-                        offset,
-                    ))
-                }
-                _ => None,
+        self.listed_statuses(0..u64::MAX).filter_map(|(offset, status, _)| match status {
+            Status::InFlight { consumer, .. } => {
+                let lease = self.leases().info(offset);
+                Some((
+                    if consumer == RESTORED_CONSUMER { lease.worker } else { consumer },
+                    lease.leased_ns,
+                    offset,
+                ))
             }
+            _ => None,
         })
     }
 
@@ -157,6 +166,7 @@ impl Progress {
         let may_block = self.is_invalid() || policy.by_key && !self.keys.blockers.is_empty();
         let schedule = self.delays.schedule.as_deref().filter(|_| wants_deferred);
         let wants_queued = wants(DeliveryState::Blocked) && self.keys.queues.delayed_count() > 0;
+        let wants_ready = wants_queued || wants_deferred && policy.delay_ns > 0;
         let mut ranges: Vec<_> = schedule.iter().flat_map(|it| it.unloaded()).cloned().collect();
         if wants_deferred || wants(DeliveryState::Blocked) && may_block {
             ranges.push(if self.is_counted() { self.unread_from() } else { self.next }..u64::MAX);
@@ -173,12 +183,7 @@ impl Progress {
         let held =
             queues.iter().map(|it| it.held.range(it.held.partition_point(|held| held.offset < from)..));
         let early = queues.iter().map(|it| it.early.range(from..));
-        let unblocked_early = || {
-            let statuses = self.keys.early.range(from..).map(|(offset, open)| (*offset, open.status));
-            statuses.filter(|(_, status)| status.ignores_key())
-        };
         let firsts = [
-            unblocked_early().next().map(|(offset, _)| offset),
             self.open.range(from..).next().map(|(offset, _)| *offset),
             self.resumed.listed.range(from..).next().map(|(offset, _)| *offset),
             self.parked.first_from(from).filter(|_| wants_deferred || wants_queued),
@@ -194,9 +199,8 @@ impl Progress {
             .take_while(|due| due.offset < end)
             .map(|due| (due.offset, Status::Waiting { until_ns: due.ns }))
             .chain(self.statuses(start..end).map(|(at, status, _)| (at, status)))
-            .chain(unblocked_early().take_while(|(at, _)| *at < end))
             .filter_map(|(offset, status)| {
-                (wants(status.delivery_state(now_ns)) || wants_queued && status == Status::Ready)
+                (wants(status.delivery_state(now_ns)) || wants_ready && status == Status::Ready)
                     .then_some(offset)
             })
             .chain(held.flat_map(|it| it.map(|held| held.offset).take_while(|offset| *offset < end)))

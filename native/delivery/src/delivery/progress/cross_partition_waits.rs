@@ -11,7 +11,8 @@ const REPORTED_PARKED_MAX: usize = 65_536;
 impl Progress {
     /// Withholds a record whose lease just timed out, if [`super::OpenRecords::suspect`] selects it.
     pub(crate) fn suspect(&mut self, policy: &Policy, offset: u64, is_behind_timeout: bool) -> bool {
-        let is_suspect = self.open.suspect(policy, offset, is_behind_timeout);
+        let is_suspect = !self.keys.is_follower(&self.open, offset)
+            && self.open.suspect(policy, offset, is_behind_timeout);
         if is_suspect {
             self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
         }

@@ -15,9 +15,15 @@ impl Progress {
         keeps_lease: bool,
         now_ns: i64,
     ) {
-        let Some((Status::Ready | Status::Suspect, attempts)) = self.status_of(offset) else { return };
+        let Some((Status::Ready | Status::Withheld | Status::Suspect, attempts)) = self.status_of(offset)
+        else {
+            return;
+        };
         let is_latest = attempts.delivered == attempt && attempts.has_expired();
         if !is_latest || keeps_lease && !self.leases().may_grant(policy) {
+            return;
+        }
+        if keeps_lease && policy.is_fifo_queue() && self.has_left_batch(offset) {
             return;
         }
         if let Some((due, parked)) = self.parked.get(offset) {

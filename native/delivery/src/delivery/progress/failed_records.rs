@@ -18,8 +18,7 @@ impl Progress {
     /// Returns the lowest offset and the latest due time of the dead records, and of the retries that were
     /// scheduled since the last call.
     pub(crate) fn take_failures(&mut self, now_ns: i64) -> Option<(u64, i64)> {
-        let firsts = self.dead().take(1).chain(self.keys.early_dead().take(1));
-        let dead = firsts.map(|(offset, ..)| (offset, now_ns)).min();
+        let dead = self.dead().next().map(|(offset, ..)| (offset, now_ns));
         let found = self.failures.new_retries.take().into_iter().chain(dead);
         found.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
     }

@@ -69,7 +69,7 @@ impl Status {
             _ if self.is_waiting_at(now_ns) => DeliveryState::Delayed,
             Self::Ready | Self::Suspect | Self::Waiting { .. } => DeliveryState::Waiting,
             Self::InFlight { .. } => DeliveryState::Leased,
-            Self::Fenced => DeliveryState::Blocked,
+            Self::Fenced | Self::Withheld => DeliveryState::Blocked,
             Self::Dead(_) => DeliveryState::Dead,
         }
     }
@@ -140,10 +140,13 @@ impl Progress {
             }
             Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
             Status::Fenced => ("fenced", 0, 0),
+            Status::Withheld => ("held", 0, 0),
             Status::Suspect => ("suspect", 0, 0),
             Status::Dead(_) => ("dead", 0, 0),
         };
-        RecordState { attempts: attempts.count(), until_ns, leased_ns, ..RecordState::named(name) }
+        let withheld = self.open.get(offset).filter(|_| status == Status::Withheld);
+        let blocker = withheld.and_then(|open| self.keys.leased_follower(&self.open, open.key));
+        RecordState { attempts: attempts.count(), until_ns, leased_ns, blocker, ..RecordState::named(name) }
     }
 
     /// `key` is `None` for a record that was published with a delay.
@@ -160,8 +163,7 @@ impl Progress {
         if self.cancelled.contains(offset) && !self.is_stopping(offset) {
             return RecordState::named("cancelled");
         }
-        let early = self.keys.early.get(&offset).filter(|it| it.status.ignores_key());
-        if let Some(open) = self.open.get(offset).or(early) {
+        if let Some(open) = self.open.get(offset) {
             return self.describe(offset, (open.status, open.attempts), now_ns);
         }
         if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {

@@ -2,7 +2,7 @@
 //!
 //! Restored state is input, so its records are checked only once a replay has opened them.
 
-use super::{DueIndex, KeyOrder, OpenRecords, Parked, Progress};
+use super::{DueIndex, KeyOrder, OpenRecords, Parked, Progress, Status};
 
 /// The queues are not checked above this many records, which the callers do not otherwise visit.
 const CHECKED_COUNT_MAX: u64 = 256;
@@ -26,6 +26,16 @@ impl KeyOrder {
     /// Checks that every queue can make progress, and that a restore would find its records.
     fn check_invariants(&self, records: &OpenRecords, parked: &DueIndex<Parked>) {
         assert!(self.early.keys().all(|offset| !records.contains(*offset)), "a record is open twice");
+        for (offset, open) in &self.early {
+            assert!(self.is_follower(records, *offset), "follower {offset} is not in its key's queue");
+            assert!(!open.status.ignores_key(), "follower {offset} must be open");
+        }
+        for (offset, open) in records.iter().filter(|(_, open)| open.status == Status::Withheld) {
+            assert!(
+                self.leased_follower(records, open.key).is_some(),
+                "nothing will release record {offset}"
+            );
+        }
         for (key, offset) in &self.blockers {
             let parked = parked.get(*offset).map(|(_, parked)| parked.key);
             let found = records.get(*offset).map(|open| open.key).or(parked);

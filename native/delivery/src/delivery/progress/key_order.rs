@@ -2,7 +2,7 @@
 
 use super::key_queues::{Held, KeyQueue, KeyQueues, QUEUES_MAX};
 use super::rescan::Rescan;
-use super::{Attempts, Cause, Open, OpenRecords, Origin, Policy, Status};
+use super::{Attempts, Open, OpenRecords, Origin, Policy, Status};
 use crate::offset_set::OffsetSet;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
@@ -15,8 +15,7 @@ pub(crate) struct KeyOrder {
     /// a delayed one that has become due.
     pub(super) blockers: HashMap<u64, u64>,
     pub(super) queues: KeyQueues,
-    /// Listed records that are behind the blocker of their key, because they were delivered before
-    /// key order was enabled. They may be dead or in their last attempt.
+    /// The followers that are neither leased nor dead, and so wait for the blocker of their key.
     pub(super) early: BTreeMap<u64, Open>,
     /// The last settled offset of each key that has only evicted records and no stored backlog. A
     /// replay needs it to discover the key.
@@ -26,13 +25,6 @@ pub(crate) struct KeyOrder {
     /// Offsets and keys of records settled while an earlier record of the key is open. This happens
     /// when the earlier record's acknowledgement was lost in a restart.
     pub(super) out_of_order: BTreeMap<u64, u64>,
-}
-
-impl Status {
-    /// Returns `true` if an early record in this status does not wait for the blocker of its key.
-    pub(super) fn ignores_key(self) -> bool {
-        matches!(self, Self::InFlight { .. } | Self::Dead(_))
-    }
 }
 
 impl KeyOrder {
@@ -45,20 +37,6 @@ impl KeyOrder {
         } else {
             0
         }
-    }
-
-    /// Returns the early records that a consumer still has, in offset order.
-    pub(super) fn early_leases(&self) -> impl Iterator<Item = (u64, Status, Attempts)> + '_ {
-        let leased = self.early.iter().filter(|(_, open)| matches!(open.status, Status::InFlight { .. }));
-        leased.map(|(offset, open)| (*offset, open.status, open.attempts))
-    }
-
-    /// Returns the offset, attempt count and cause of each dead early record. It does not wait for its key.
-    pub(super) fn early_dead(&self) -> impl Iterator<Item = (u64, u16, Cause)> + '_ {
-        self.early.iter().filter_map(|(offset, open)| match open.status {
-            Status::Dead(cause) => Some((*offset, open.attempts.count(), cause)),
-            _ => None,
-        })
     }
 
     /// Returns the offset of a key's blocker, or else of the start of its backlog.
@@ -317,9 +295,7 @@ impl KeyOrder {
         if is_first {
             records.insert(offset, open);
         } else {
-            records.due_ns = records.due_ns.min(open.status.until_ns());
-            records.note_changed(offset);
-            self.early.insert(offset, open);
+            self.insert_follower(records, offset, open);
         }
         is_first
     }
@@ -345,7 +321,7 @@ impl KeyOrder {
                 fenced_count += 1;
                 fenced_count <= fenced_max
             }
-            Status::Ready | Status::InFlight { .. } | Status::Suspect => true,
+            Status::Ready | Status::InFlight { .. } | Status::Withheld | Status::Suspect => true,
         };
         records.values().chain(self.early.values()).filter(is_active).map(|open| open.key)
     }

@@ -53,7 +53,7 @@ pub(super) struct KeyQueue {
     /// In offset order. `overflow` follows them.
     pub held: VecDeque<Held>,
     pub overflow: Option<Overflow>,
-    /// Records behind the blocker that were delivered before key order was enabled.
+    /// The blocker's followers, and parked records that were delivered before key order was enabled.
     pub early: BTreeSet<u64>,
     /// Parked records that are due, and wait for the key's turn.
     pub due: BTreeSet<u64>,

@@ -1,6 +1,6 @@
-//! Reports the leases on open records, early records and restored ones.
+//! Reports the leases on open records and restored ones.
 
-use super::{KeyOrder, LeaseInfo, OpenRecords, Origin, Policy, Progress, Resumed, Status};
+use super::{KeyOrder, LeaseInfo, Open, OpenRecords, Origin, Policy, Progress, Resumed, Status};
 use hashbrown::HashMap;
 
 /// A lease may outlast its stored end by this much, because a restart prolongs it.
@@ -44,15 +44,14 @@ impl<'a> Leases<'a> {
 
     /// Returns how many more records may be leased. More than that can become ready when retry delays end.
     pub(crate) fn left(&self, policy: &Policy) -> usize {
-        let count = self.open.leased_count() + self.restored().count() + self.keys.early_leases().count();
+        let count = self.open.leased_count() + self.restored().count();
         policy.in_flight_max.saturating_sub(count)
     }
 
     /// Returns `true` if one more record may be leased.
     #[inline]
     pub(crate) fn may_grant(&self, policy: &Policy) -> bool {
-        self.open.leased_count() + self.resumed.listed.len() + self.keys.early.len() < policy.in_flight_max
-            || self.left(policy) > 0
+        self.open.leased_count() + self.resumed.listed.len() < policy.in_flight_max || self.left(policy) > 0
     }
 
     /// Returns the offset and expiry of each restored lease that has not been replayed.
@@ -74,8 +73,7 @@ impl<'a> Leases<'a> {
 
     /// Returns the first offset of each run of leases that one pull granted, in offset order.
     pub(super) fn runs(&self) -> Vec<(u64, LeaseInfo)> {
-        let open = self.open.iter().chain(&self.keys.early);
-        let leased = open.filter(|(_, open)| matches!(open.status, Status::InFlight { .. }));
+        let leased = self.open.iter().filter(|(_, open)| matches!(open.status, Status::InFlight { .. }));
         let mut leases: Vec<_> = leased.map(|(offset, open)| (*offset, open.lease)).collect();
         leases.extend(self.restored().map(|(offset, _)| (offset, self.info(offset))));
         leases.sort_unstable_by_key(|(offset, _)| *offset);
@@ -85,21 +83,21 @@ impl<'a> Leases<'a> {
 
     /// With key order, returns the keys in `wanted` that have a lease. This visits the smaller of the two sets.
     pub(crate) fn keys_among<T>(&self, wanted: &HashMap<u64, T>) -> Vec<u64> {
-        let blockers = wanted.keys().filter_map(|key| self.open.get(*self.keys.blockers.get(key)?));
-        let (blockers, open) = if wanted.len() < self.open.len() {
-            (Some(blockers), None)
-        } else {
-            (None, Some(self.open.values()))
+        let is_leased = |open: &Open| matches!(open.status, Status::InFlight { .. });
+        if wanted.len() >= self.open.len() {
+            let keys = self.open.values().filter(|open| is_leased(open)).map(|open| open.key);
+            return keys.filter(|key| wanted.contains_key(key)).collect();
+        }
+        let has_lease = |key: &u64| {
+            self.keys.blockers.get(key).and_then(|offset| self.open.get(*offset)).is_some_and(is_leased)
+                || self.keys.leased_follower(self.open, *key).is_some()
         };
-        let records =
-            blockers.into_iter().flatten().chain(open.into_iter().flatten()).chain(self.keys.early.values());
-        let leased = records.filter(|open| matches!(open.status, Status::InFlight { .. }));
-        leased.map(|open| open.key).filter(|key| wanted.contains_key(key)).collect()
+        wanted.keys().copied().filter(has_lease).collect()
     }
 
     /// Returns the origins of the keyed records that a TTL or compaction may remove while they are leased.
     pub(super) fn removable(self, is_compacted: bool) -> impl Iterator<Item = (u64, Origin)> + use<'a> {
-        let open = self.open.iter().chain(&self.keys.early).filter_map(move |(offset, open)| {
+        let open = self.open.iter().filter_map(move |(offset, open)| {
             let Status::InFlight { until_ns, .. } = open.status else { return None };
             let is_removable = is_compacted || open.expiry_ns < until_ns.saturating_add(LEASE_MARGIN_NS);
             (is_removable && open.key != 0).then(|| (*offset, open.origin()))
@@ -109,6 +107,6 @@ impl<'a> Leases<'a> {
 
     /// Returns the numbers of restored leases on replayed and on not yet replayed records.
     pub(crate) fn inherited_counts(&self) -> (usize, usize) {
-        (self.open.inherited_count() + self.keys.early_leases().count(), self.restored().count())
+        (self.open.inherited_count(), self.restored().count())
     }
 }

@@ -55,6 +55,8 @@ pub(super) enum Status {
     Waiting { until_ns: i64 },
     /// Waits for older records of its key in other partitions.
     Fenced,
+    /// Waits until no follower of it is leased.
+    Withheld,
     /// Waits to make its last attempt in isolation.
     Suspect,
     /// Waiting to be copied to the dead-letter topic.
@@ -66,7 +68,7 @@ impl Status {
     pub(super) fn until_ns(self) -> i64 {
         match self {
             Self::InFlight { until_ns, .. } | Self::Waiting { until_ns } => until_ns,
-            Self::Ready | Self::Fenced | Self::Suspect | Self::Dead(_) => i64::MAX,
+            Self::Ready | Self::Fenced | Self::Withheld | Self::Suspect | Self::Dead(_) => i64::MAX,
         }
     }
 }

@@ -128,7 +128,7 @@ impl OpenRecords {
         &self.dead
     }
 
-    pub(super) fn leased_count(&self) -> usize {
+    pub(crate) fn leased_count(&self) -> usize {
         self.leased_count
     }
 
@@ -208,7 +208,7 @@ impl OpenRecords {
             Status::Ready => _ = self.ready.insert(offset),
             Status::Dead(_) => _ = self.dead.insert(offset),
             Status::Fenced => self.fenced_count += 1,
-            Status::Suspect => {}
+            Status::Withheld | Status::Suspect => {}
             Status::InFlight { .. } => self.leased_count += 1,
             Status::Waiting { .. } => _ = self.waiting.insert(offset),
         }
@@ -220,7 +220,7 @@ impl OpenRecords {
             Status::Ready => _ = self.ready.remove(&offset),
             Status::Dead(_) => _ = self.dead.remove(&offset),
             Status::Fenced => self.fenced_count -= 1,
-            Status::Suspect => {}
+            Status::Withheld | Status::Suspect => {}
             Status::Waiting { .. } => _ = self.waiting.remove(&offset),
             Status::InFlight { consumer, .. } => {
                 self.leased_count -= 1;
@@ -278,6 +278,10 @@ impl OpenRecords {
             }
         }
         self.fenced_count < before
+    }
+
+    pub(crate) fn ready_count(&self) -> usize {
+        self.ready.len()
     }
 
     pub(crate) fn fenced_count(&self) -> usize {
@@ -388,7 +392,7 @@ impl OpenRecords {
                 Status::Waiting { .. } => waiting += 1,
                 Status::Fenced => fenced += 1,
                 Status::Dead(_) => dead += 1,
-                Status::Suspect => {}
+                Status::Withheld | Status::Suspect => {}
             }
         }
         assert_eq!(ready.next(), None, "wrong set of ready records");

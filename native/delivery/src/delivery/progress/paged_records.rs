@@ -62,6 +62,10 @@ impl Progress {
                 Status::Ready | Status::Waiting { .. } if is_last => {
                     open.status = Status::Dead(Cause::Attempts);
                 }
+                Status::Waiting { until_ns } => {
+                    let until_ns = policy.limit_wait(until_ns, open.origin(), open.attempts);
+                    open.status = Status::Waiting { until_ns };
+                }
                 _ => {}
             }
             if open.status != stored {

@@ -110,7 +110,8 @@ impl Progress {
         if std::mem::take(&mut self.resumed.has_new_parked) {
             let parked = std::mem::take(&mut self.parked);
             for (due, record) in parked.iter_from(0) {
-                let ns = if record.attempts.are_used_up(policy) { 0 } else { due.ns };
+                let until_ns = policy.limit_wait(due.ns, record.origin(), record.attempts);
+                let ns = if record.attempts.are_used_up(policy) { 0 } else { until_ns };
                 self.parked.insert(Due { ns, ..due }, record);
                 // A delayed record that is due joins its key's queue again when it is released.
                 let had_key = !record.was_delayed || record.attempts.delivered > 0 && due.ns != 0;

@@ -1,5 +1,7 @@
 //! The settings that the delivery state machine follows.
 
+use super::attempt_counts::Attempts;
+use super::open_record::Origin;
 use crate::limits::{SUBSCRIPTION_HELD_MAX, SUBSCRIPTION_IN_FLIGHT_MAX};
 
 /// Limits, ordering and retry rules for delivery.
@@ -67,6 +69,24 @@ impl Policy {
     /// Returns `true` for a standard SQS queue, in which every receipt handle of a message deletes it.
     pub(crate) fn accepts_any_ack_id(&self) -> bool {
         self.is_sqs_queue && !self.by_key
+    }
+
+    /// Returns `true` for a FIFO queue, in which one receive may lease several records of a key.
+    #[inline]
+    pub(crate) fn is_fifo_queue(&self) -> bool {
+        self.is_sqs_queue && self.by_key
+    }
+
+    /// Returns `true` if a record with this append time is within the delay of its queue.
+    #[inline]
+    pub(crate) fn is_within_delay(&self, append_ns: i64, now_ns: i64) -> bool {
+        self.delay_ns > 0 && append_ns.saturating_add(self.delay_ns) > now_ns
+    }
+
+    /// Returns the end of a restored record's wait, which is earlier if an edit has shortened the queue's delay.
+    pub(super) fn limit_wait(&self, until_ns: i64, origin: Origin, attempts: Attempts) -> i64 {
+        let is_postponed = self.is_sqs_queue && attempts.delivered == 0;
+        if is_postponed { until_ns.min(origin.since_ns.saturating_add(self.delay_ns)) } else { until_ns }
     }
 
     /// Returns the due time up to which delayed records are released. A pull postpones early ones.

@@ -51,8 +51,12 @@ impl Progress {
     pub(super) fn held_ranges(&self) -> Vec<(u64, HeldRange)> {
         let mut ranges: Vec<_> = self.resumed.held.iter_from(self.next).collect();
         if self.keys.queues.has_unstored() {
-            // Each such key has one open record or an anchor, whereas millions can have a stored backlog.
-            let open = self.open.values().filter(|open| !open.was_delayed).map(|open| open.key);
+            // Each such key has an open blocker or an anchor, whereas millions can have a stored backlog.
+            let open = self
+                .open
+                .iter()
+                .filter(|(at, it)| !it.was_delayed && !self.keys.is_behind_blocker(**at, it.key));
+            let open = open.map(|(_, open)| open.key);
             ranges.extend(open.chain(self.keys.anchors.keys().copied()).filter_map(|key| {
                 let backlog = self.keys.queues.get(key).filter(|queue| !queue.is_stored)?.backlog()?;
                 Some((key, HeldRange { first: backlog.first, count: backlog.count }))

@@ -28,7 +28,7 @@ impl Saved {
             Status::Dead(cause) => return Self::Dead(attempts, cause),
             Status::InFlight { until_ns, .. } => (true, until_ns),
             Status::Waiting { until_ns } => (false, until_ns),
-            Status::Ready | Status::Fenced | Status::Suspect => (false, 0),
+            Status::Ready | Status::Fenced | Status::Withheld | Status::Suspect => (false, 0),
         };
         Self::Open { attempts, is_in_flight, until_ns }
     }

@@ -19,6 +19,7 @@ impl Progress {
         } else if self.keys.queues.get(key).is_some_and(|queue| queue.early.contains(&offset)) {
             self.keys.queues.update(key, |queue| queue.early.remove(&offset));
             self.keys.note_out_of_order(offset, key, self.keyed_from);
+            self.keys.release_withheld(&mut self.open, key);
         }
         if !self.keys.out_of_order.is_empty() {
             let backlog = self.keys.queues.get(key).and_then(KeyQueue::backlog).map(|backlog| backlog.first);

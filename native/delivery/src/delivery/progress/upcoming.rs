@@ -27,7 +27,9 @@ impl Progress {
         let depth =
             (capacity / queues.len().max(self.keys.queues.pending_count()).max(1)).clamp(1, DEPTH_MAX);
         let queued = queues.iter().flat_map(|queue| {
-            let offsets = queue.due.iter().copied().chain(queue.held.iter().map(|held| held.offset));
+            let early = queue.early.iter().take(depth).filter(|offset| self.keys.early.contains_key(*offset));
+            let offsets =
+                queue.due.iter().chain(early).copied().chain(queue.held.iter().map(|held| held.offset));
             let offsets = offsets.chain(queue.demoted.iter().map(|(_, offset)| *offset));
             let mut probes = offsets.clone().step_by(depth.div_ceil(2)).take(2);
             let is_short = queue.due.len() + queue.held.len() + queue.demoted.len() <= depth.div_ceil(2);

@@ -59,12 +59,19 @@ impl Subscription {
         for record in records.filter(|record| record.offset as u64 >= from) {
             let (offset, due_ns) =
                 (record.offset as u64, log.storage.clock.reported_due_ns(record.headers, append_ns));
-            let found = source.progress.state_of(&self.policy, offset, key_hash(&record), due_ns, now_ns);
+            let mut found = source.progress.state_of(&self.policy, offset, key_hash(&record), due_ns, now_ns);
             let Some(state) = found.delivery_state() else { continue };
             let is_expired = ttl_s.is_some_and(|ttl_s| is_over(expiry_ns(record.ttl_s, ttl_s, append_ns)));
             let is_started = matches!(state, DeliveryState::Leased | DeliveryState::Dead);
             if !is_started && source.is_replaced(log, offset) {
                 continue;
+            }
+            let is_unread = !is_started && offset >= source.progress.unread_from();
+            if (state == DeliveryState::Waiting || state == DeliveryState::Blocked && is_unread)
+                && self.policy.is_within_delay(append_ns, now_ns)
+            {
+                (found.name, found.until_ns, found.blocker) =
+                    ("delayed", append_ns + self.policy.delay_ns, None);
             }
             let is_kept = is_started || !is_expired && filter.takes(&record);
             visit(&record, is_kept.then_some(found));

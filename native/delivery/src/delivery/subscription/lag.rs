@@ -3,10 +3,9 @@
 //! A delayed record ages from its due time, and a suspended job from the end of its wait, and any other
 //! record from its append time.
 
-use super::PartitionId;
 use super::local_partition::{Source, UnreadScan};
-use super::partitions::Partitions;
-use crate::delivery::progress::{Progress, UnreadDelays};
+use super::{PartitionId, Subscription};
+use crate::delivery::progress::{Policy, Progress, UnreadDelays};
 use crate::log::Log;
 use crate::{batch, delay};
 
@@ -63,15 +62,36 @@ impl UnreadScan {
     }
 }
 
-fn due_count(source: &mut Source, log: &Log, now_ns: i64) -> u64 {
+fn due_count(source: &mut Source, log: &Log, policy: &Policy, now_ns: i64) -> u64 {
     let (from, progress) = (unread_from(source, log), &source.progress);
     let unread = progress.delays.unread.as_ref().filter(|it| it.from == from);
-    let not_due = progress.not_due_count(now_ns) + unread.map_or(0, |it| it.count_after(now_ns));
+    let unread_count = unread.map_or(0, |it| it.count_after(now_ns));
+    let not_due = progress.not_due_count(policy, now_ns)
+        + unread_count.max(unread_within_delay_count(source, log, policy, now_ns));
     let due = source.backlog(log).saturating_sub(not_due);
-    if due == 0 || !progress.exceeds_age_scan() && oldest_due_ns(source, log, &mut 0) > now_ns {
+    if due == 0 || progress.exceeds_age_scan() {
+        return due;
+    }
+    match oldest_due_ns(source, log, &mut 0) {
+        oldest_ns if oldest_ns > now_ns => 0,
+        // Only leases from before an edit of the delay can be due.
+        oldest_ns if policy.is_within_delay(oldest_ns, now_ns) => {
+            due.min(source.progress.open.leased_count() as u64)
+        }
+        _ => due,
+    }
+}
+
+/// Counts the unread records in memory that the delay of their queue withholds.
+fn unread_within_delay_count(source: &Source, log: &Log, policy: &Policy, now_ns: i64) -> u64 {
+    if policy.delay_ns == 0 {
         return 0;
     }
-    due
+    let partition = log.partition(source.handle);
+    let end = partition.last_stable_offset();
+    let first = log.storage.first_since(source.handle, now_ns - policy.delay_ns + 1, &log.replication);
+    let from = first.max(unread_from(source, log)).min(end);
+    end - from - partition.hidden_count(from..end)
 }
 
 fn unread_from(source: &Source, log: &Log) -> u64 {
@@ -143,17 +163,18 @@ fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
     due_ns.min(unread.due_ns)
 }
 
-impl Partitions {
+impl Subscription {
     /// Measures partitions from index `first` until the cost reaches `cost_max`.
     pub fn measure_lag(&mut self, log: &Log, first: usize, cost_max: usize) -> Lag {
         let mut lag = Lag { backlog: 0, due_ns: i64::MAX, next: first, cost: 0 };
-        while let Some(source) = self.get_mut(lag.next).filter(|_| lag.cost < cost_max) {
+        while let Some(source) = self.partitions.get_mut(lag.next).filter(|_| lag.cost < cost_max) {
             lag.next += 1;
             lag.cost += 1;
             let backlog = if source.is_deleted(log) { 0 } else { source.backlog(log) };
             if backlog > 0 {
                 lag.backlog += backlog;
-                lag.due_ns = lag.due_ns.min(oldest_due_ns(source, log, &mut lag.cost));
+                let due_ns = oldest_due_ns(source, log, &mut lag.cost).saturating_add(self.policy.delay_ns);
+                lag.due_ns = lag.due_ns.min(due_ns);
                 lag.cost += find_unread_delays(source, log) / BYTES_PER_COST;
             }
         }
@@ -161,10 +182,10 @@ impl Partitions {
     }
 
     /// Counts the unsettled records whose delay or retry time has passed, in `count` partitions starting at
-    /// index `first`. Unread records count as due until [`Partitions::measure_lag`] has examined them.
+    /// index `first`. Unread records count as due until [`Subscription::measure_lag`] has examined them.
     pub fn due_count(&mut self, log: &Log, first: usize, count: usize, now_ns: i64) -> u64 {
-        let sources = self.iter_mut().skip(first).take(count);
+        let sources = self.partitions.iter_mut().skip(first).take(count);
         let known = sources.filter(|source| !source.is_deleted(log));
-        known.map(|source| due_count(source, log, now_ns)).sum()
+        known.map(|source| due_count(source, log, &self.policy, now_ns)).sum()
     }
 }

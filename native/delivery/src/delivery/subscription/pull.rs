@@ -8,7 +8,7 @@ use super::scan::Scan;
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::limits::{PULL_PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
-use crate::log::{Log, Replaced};
+use crate::log::{Feature, Log, Replaced};
 use crate::read::encode::Form;
 use crate::read::encode_cache::EncodeCache;
 use crate::time_format::Clock;
@@ -25,6 +25,7 @@ pub(super) const DRY_RUN: PullRequest = PullRequest {
     form: Form::Json,
     consumer: 0,
     is_prefetch: false,
+    is_sqs_receive: false,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -184,6 +185,10 @@ impl Subscription {
         source.progress.filter_history = source.progress.filter_history.of(self.selector.filter_id);
         source.progress.is_compacted = log.topics().may_have_compacted(source.topic);
         let (fence_from_ns, lock_before_ns) = self.fences.bounds_ns(log, source.topic, source.topic_id);
+        let leases_batches = pass.request.is_sqs_receive
+            && self.policy.is_fifo_queue()
+            && !(self.policy.is_fair || self.policy.drops_oldest)
+            && log.replication.features.supports(Feature::FIFO_BATCHES);
         let before = pass.out.len();
         let mut scan = Scan {
             outcomes: &mut self.outcomes,
@@ -203,6 +208,7 @@ impl Subscription {
             key_rates: &mut self.key_rates,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,
+            leases_batches,
             replaced: log.storage.replaced.of(partition_id).map(Replaced::offsets),
             has_settled_replaced: false,
             reports_starts: log.storage.replaced.tracks_starts(partition_id),

@@ -39,6 +39,8 @@ pub struct PullRequest {
     pub consumer: u32,
     /// Whether the leases count as attempts only once they are started.
     pub is_prefetch: bool,
+    /// Whether it is a `ReceiveMessage`, which may lease several records of a key from a FIFO queue.
+    pub is_sqs_receive: bool,
 }
 
 /// The result of a pull.

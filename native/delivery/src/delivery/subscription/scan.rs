@@ -7,6 +7,7 @@ mod fair;
 mod replaced;
 mod rescan;
 mod scattered;
+mod sqs;
 
 use super::batch_index::BatchIndex;
 use super::key_locks::KeyLocks;
@@ -90,6 +91,8 @@ pub(super) struct Scan<'a> {
     pub sequence: u64,
     /// Whether the scan only updates the counts, and stops where it would lease a record.
     pub is_dry_run: bool,
+    /// Whether it may lease several records of a key.
+    pub leases_batches: bool,
     /// The partition's replaced offsets, whether the scan has settled a ready one, and whether the log
     /// tracks the partition's deliveries.
     pub replaced: Option<&'a OffsetSet>,
@@ -138,6 +141,9 @@ impl Scan<'_> {
     }
 
     fn deliver_available(&mut self) -> bool {
+        if self.leases_batches {
+            return self.deliver_batches();
+        }
         if !self.policy.drops_oldest {
             let is_through = self.deliver_ready();
             if !is_through || self.source.progress.keys.rescan_from().is_none() {
@@ -311,6 +317,7 @@ impl Scan<'_> {
         let progress = &self.source.progress;
         progress.has_room(self.policy)
             && !self.is_at_lock_limit()
+            && !(self.leases_batches && self.is_far_ahead())
             && (!self.source.burst.is_active() || progress.is_below_drop_limit(self.policy))
     }
 
@@ -360,6 +367,9 @@ impl Scan<'_> {
 
     /// Delivers redeliveries and records that became due or were unblocked by key order.
     fn deliver_ready(&mut self) -> bool {
+        if self.waits_for_restored_leases() {
+            return true;
+        }
         let mut from = 0;
         while let Some(offset) = self.source.progress.open.first_ready(from) {
             from = offset + 1;
@@ -374,6 +384,9 @@ impl Scan<'_> {
             }
             if !self.read_record(offset, |scan, found| scan.deliver_found(offset, found)) {
                 return true;
+            }
+            if self.leases_batches {
+                self.deliver_followers(offset);
             }
         }
         true
@@ -560,9 +573,11 @@ impl Scan<'_> {
                 self.source.progress.queue_for_turn(offset, None);
                 offer = Offer::Blocked;
             }
-            *blocked_count += usize::from(offer == Offer::Blocked);
+            let is_deferred = self.leases_batches || self.waits_for_restored_leases();
+            *blocked_count += usize::from(offer == Offer::Blocked || is_deferred);
             if offer == Offer::Ready
                 && leases
+                && !is_deferred
                 && !self.policy.drops_oldest
                 && !self.is_dry_run
                 && self.source.progress.leases().may_grant(self.policy)
@@ -627,6 +642,9 @@ impl Scan<'_> {
 
     /// Delivers a ready record. Returns `false` instead if it has to wait for a delay or for other partitions.
     fn deliver(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
+        if self.policy.is_sqs_queue && !self.is_receivable(record, offset) {
+            return false;
+        }
         if self.waits_for_queue_delay(batch, offset) {
             self.note_expiry(batch, record, offset);
             return false;
@@ -646,6 +664,7 @@ impl Scan<'_> {
         let may_have_destination = self.policy.has_history || { record.headers }.next().is_some();
         let is_request =
             may_have_destination && self.policy.has_outcomes && self.note_job(batch, record, offset);
+        let is_instant = self.has_instant_leases();
         let source = &mut *self.source;
         let before = self.out.len();
         debug_assert!(
@@ -665,6 +684,8 @@ impl Scan<'_> {
         }
         if self.request.is_prefetch {
             attempts = source.progress.prefetch(self.policy, offset);
+        } else if is_instant {
+            source.progress.keep_until_next_pull(self.policy, offset);
         }
         self.unwritten = self.unwritten.max(Unwritten::Delivered);
         let until_ms = self.until_ns.div_euclid(MS_NS);

@@ -36,6 +36,7 @@ impl Queue {
         let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut self.0;
         let mut request = PullRequest {
             is_prefetch: false,
+            is_sqs_receive: false,
             messages_max: count,
             bytes_max: 1 << 30,
             lease_ns: 1_000_000 * SECOND,
@@ -309,8 +310,15 @@ fn drop_oldest_skips_a_long_backlog_behind_a_pending_delay_in_one_pull() {
     queue.wait(2);
     let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut queue.0;
     let (form, lease_ns) = (Form::Ndjson, LEASE);
-    let request =
-        PullRequest { messages_max: 9, bytes_max: 1 << 20, lease_ns, form, consumer: 1, is_prefetch: false };
+    let request = PullRequest {
+        messages_max: 9,
+        bytes_max: 1 << 20,
+        lease_ns,
+        form,
+        consumer: 1,
+        is_prefetch: false,
+        is_sqs_receive: false,
+    };
     assert_eq!(subscription.pull(log, clock, encoded, keys, &request, *now_ns, &mut Vec::new()).messages, 1);
     queue.wait(900);
     assert_eq!(queue.drain(), [0, 59_999, 60_000]);

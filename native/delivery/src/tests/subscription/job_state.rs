@@ -27,6 +27,7 @@ pub fn pull(queue: &mut Queue, count: u64, is_prefetch: bool) -> Vec<Delivery> {
         form,
         consumer: WORKER,
         is_prefetch,
+        is_sqs_receive: false,
     };
     while request.messages_max > 0 {
         let pulled = subscription.pull(log, clock, encoded, keys, &request, *now_ns, &mut out);
@@ -176,11 +177,11 @@ fn an_unread_delayed_job_is_due_once_it_is_promoted() {
         let (partition_id, due_ns) = (queue.partition_id(), queue.0.now_ns + 900 * SECOND);
         queue.wait(1);
         let Harness { subscription, log, now_ns, .. } = &mut queue.0;
-        assert!(!is_counted_before || subscription.partitions.due_count(log, 0, 1, *now_ns) == 0);
+        assert!(!is_counted_before || subscription.due_count(log, 0, 1, *now_ns) == 0);
         assert!(subscription.promote(partition_id, 0, Some(due_ns), *now_ns));
-        assert_eq!(subscription.partitions.due_count(log, 0, 1, *now_ns), 1);
+        assert_eq!(subscription.due_count(log, 0, 1, *now_ns), 1);
         queue.fail_over();
-        assert_eq!(queue.0.subscription.partitions.due_count(&queue.0.log, 0, 1, queue.0.now_ns), 1);
+        assert_eq!(queue.0.subscription.due_count(&queue.0.log, 0, 1, queue.0.now_ns), 1);
     }
 }
 

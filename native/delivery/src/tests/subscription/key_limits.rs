@@ -36,7 +36,7 @@ fn due(queue: &mut Queue) -> u64 {
     let Harness { subscription, log, clock, encoded, keys, now_ns, .. } = &mut queue.0;
     log.end_tick(*now_ns);
     while subscription.reconcile(log, (clock, encoded, keys), 0..9, *now_ns).more {}
-    subscription.partitions.due_count(log, 0, 9, *now_ns) - subscription.withheld_count(log, 0..9, *now_ns).0
+    subscription.due_count(log, 0, 9, *now_ns) - subscription.withheld_count(log, 0..9, *now_ns).0
 }
 
 #[test]
@@ -208,6 +208,7 @@ impl Cluster {
                         form: Form::Ndjson,
                         consumer: 1,
                         is_prefetch: false,
+                        is_sqs_receive: false,
                     };
                     let pulled = subscription.pull(log, clock, encoded, keys, &request, *now_ns, &mut vec![]);
                     assert_eq!(pulled.messages, 0, "a suspended node has leased a record");

@@ -108,6 +108,7 @@ fn throttled_keys_cause_no_work_and_no_write() {
     assert_eq!(subscription.due_ns(), *now_ns + SECOND);
     let request = PullRequest {
         is_prefetch: false,
+        is_sqs_receive: false,
         messages_max: 1,
         bytes_max: 1 << 20,
         lease_ns: LEASE,

@@ -165,6 +165,7 @@ impl Model {
     fn pull(&mut self, messages_max: u64) {
         let ask = PullRequest {
             is_prefetch: false,
+            is_sqs_receive: false,
             messages_max,
             bytes_max: 1 << 20,
             lease_ns: LEASE,

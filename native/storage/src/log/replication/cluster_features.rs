@@ -12,6 +12,8 @@ impl Feature {
     pub const TASK_NAMES: Self = Self(14);
     /// A replacement also withdraws its job's redriven copies, and its message in another partition.
     pub const REMOTE_REPLACEMENTS: Self = Self(14);
+    /// A receive from a FIFO queue leases several messages of one group.
+    pub const FIFO_BATCHES: Self = Self(14);
 }
 
 /// The features that the cluster's oldest member allows.

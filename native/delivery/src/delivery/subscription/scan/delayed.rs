@@ -44,14 +44,11 @@ impl Scan<'_> {
     }
 
     /// Postpones a ready record and returns `true` if the delay of its whole queue has not passed.
-    ///
-    /// The record is checked again at intervals, because an edit can shorten that delay.
     #[inline]
     pub(super) fn waits_for_queue_delay(&mut self, batch: &BatchInfo, offset: u64) -> bool {
-        let due_ns = batch.append_ns.saturating_add(self.policy.delay_ns);
-        let is_early = self.policy.delay_ns > 0 && due_ns > self.now_ns;
+        let is_early = self.policy.is_within_delay(batch.append_ns, self.now_ns);
         if is_early {
-            self.source.progress.postpone(offset, due_ns.min(self.now_ns + Progress::RECHECK_NS_MAX));
+            self.source.progress.postpone(offset, batch.append_ns + self.policy.delay_ns);
         }
         is_early
     }
