@@ -11,7 +11,7 @@ from msgspec import Raw, structs
 
 from sprawl.client import bounds
 from sprawl.client._record import JsonRecord
-from sprawl.client._values import TextLike, encode_query
+from sprawl.client._values import TextLike, encode_query, plain_text
 from sprawl.client.admin_requests import decode_result
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request
@@ -23,7 +23,8 @@ from sprawl.client.message import Receipt
 from sprawl.client.replies import Replies
 from sprawl.client.urls import id_of, path_segment
 from sprawl.client.validation import encode_json
-from sprawl.errors import BadAnswer, HandlerFailed, NotFound
+from sprawl.errors import BadAnswer, HandlerFailed, NotFound, invalid_parameter
+from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, STEP_NAME_LENGTH_MAX
 
 _JSON_HEADERS: Final = (("Content-Type", "application/json"),)
 # The node ends each response after this time, so the usual timeouts detect a lost connection.
@@ -50,6 +51,22 @@ class OutputEvent(JsonRecord, frozen=True):
     state: str | None = None
 
 
+def encode_signal(
+    name: str, value: bytes, signal_id: TextLike | None, scope: dict[str, str]
+) -> bytes:
+    """Return the body of a signal's request, which is safe to repeat. ``value`` is already encoded."""
+    signal_id = secrets.token_hex(16) if signal_id is None else id_of(signal_id)
+    for noun, text, length_max in (
+        ("name", name, STEP_NAME_LENGTH_MAX),
+        ("id", signal_id, IDEMPOTENCY_KEY_BYTES_MAX),
+    ):
+        if not (isinstance(text, str) and 0 < len(text) <= length_max):
+            raise invalid_parameter(
+                f"a signal's {noun} must have 1 to {length_max} characters, not {text!r:.64}"
+            )
+    return encode_json(scope | {"name": plain_text(name), "value": Raw(value), "id": signal_id})
+
+
 class JobSteps:
     """Sends the requests about one job's signals, timeline and output."""
 
@@ -69,13 +86,9 @@ class JobSteps:
 
     async def signal(self, name: str, value: object, signal_id: TextLike | None) -> SignalReceipt:
         """Send a signal. See ``Client.signal``."""
-        body = self._scope | {
-            "name": name,
-            "value": Raw(self._replies.encode_result(value, "signal")),
-            "id": secrets.token_hex(16) if signal_id is None else id_of(signal_id),
-        }
-        target = f"{self._path}:signal"
-        request = Request("POST", target, _JSON_HEADERS, encode_json(body), is_idempotent=True)
+        encoded = self._replies.encode_result(value, "signal")
+        body = encode_signal(name, encoded, signal_id, self._scope)
+        request = Request("POST", f"{self._path}:signal", _JSON_HEADERS, body, is_idempotent=True)
         receipt = decode_result(await self._caller.call_alone(request), SignalReceipt, "signal")
         # Only a retry of this call can have had a generated id.
         return structs.replace(receipt, duplicate=False) if signal_id is None else receipt

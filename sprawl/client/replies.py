@@ -67,14 +67,12 @@ class Replies:
 
     def encode_result(self, result: object, noun: str = "reply") -> bytes:
         """Encode what a handler returned. Raise ``TypeError`` or ``TooLarge`` if impossible."""
-        if isinstance(result, bytes | bytearray | memoryview):
-            return self._seal({"base64": base64.b64encode(result).decode()}, noun)
-        return self._seal({"json": result}, noun)
+        return encode_value(result, self._encryption, noun)
 
     def encode_error(self, error_type: str, text: str) -> bytes:
         """Encode a handler's failure."""
         text = text[:REASON_LENGTH_MAX].encode(errors="backslashreplace").decode()
-        return self._seal({"error": {"type": error_type, "message": text}})
+        return _seal({"error": {"type": error_type, "message": text}}, self._encryption, "reply")
 
     async def send(self, topic: str, reply_id: str, reply: bytes) -> None:
         """Store an encoded reply for the requester."""
@@ -97,14 +95,6 @@ class Replies:
             except (ValueError, KeyError, TypeError) as error:
                 raise BadAnswer(f"invalid reply from {address.topic}: {error!r}") from error
 
-    def _seal(self, reply: dict[str, object], noun: str = "reply") -> bytes:
-        body = encode_json(reply)
-        if self._encryption is not None:
-            body = msgspec.json.encode({"encrypted": self._encryption.encrypt(body)})
-        if len(body) > REPLY_BYTES_MAX:
-            raise TooLarge(f"{noun} of {len(body)} bytes exceeds the limit of {REPLY_BYTES_MAX}")
-        return body
-
     def decode(self, reply: dict[str, Any]) -> Any:
         """Return the value of a reply or a stored result, or raise ``HandlerFailed``."""
         if self._encryption is not None:
@@ -120,6 +110,22 @@ class Replies:
                 f"{error_type}: {text}", members={"error_type": error_type, "error_message": text}
             )
         return base64.b64decode(reply["base64"]) if "base64" in reply else reply["json"]
+
+
+def encode_value(value: object, encryption: Encryption | None, noun: str) -> bytes:
+    """Encode bytes or a JSON value in the form of a reply. ``noun`` names it in an error."""
+    if isinstance(value, bytes | bytearray | memoryview):
+        return _seal({"base64": base64.b64encode(value).decode()}, encryption, noun)
+    return _seal({"json": value}, encryption, noun)
+
+
+def _seal(reply: dict[str, object], encryption: Encryption | None, noun: str) -> bytes:
+    body = encode_json(reply)
+    if encryption is not None:
+        body = msgspec.json.encode({"encrypted": encryption.encrypt(body)})
+    if len(body) > REPLY_BYTES_MAX:
+        raise TooLarge(f"{noun} of {len(body)} bytes exceeds the limit of {REPLY_BYTES_MAX}")
+    return body
 
 
 def no_reply_error(topic: str, timeout_s: float, message_id: str | None) -> Timeout:

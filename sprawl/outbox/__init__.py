@@ -9,11 +9,24 @@ In the application, ``_enqueue`` builds a ``_row`` and ``_connections`` runs its
 
 from sprawl.outbox._enqueue import (
     JobOptions,
+    SignalOptions,
     add,
     add_async,
     create_table,
+    signal,
+    signal_async,
     submit_batch,
     submit_batch_async,
 )
 
-__all__ = ["JobOptions", "add", "add_async", "create_table", "submit_batch", "submit_batch_async"]
+__all__ = [
+    "JobOptions",
+    "SignalOptions",
+    "add",
+    "add_async",
+    "create_table",
+    "signal",
+    "signal_async",
+    "submit_batch",
+    "submit_batch_async",
+]

@@ -15,9 +15,14 @@ from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.encryption import Encryption
 from sprawl.client.job_batches import Job, JobBatch, OnFailure, encode_submission
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
+from sprawl.client.job_status import scope_of
+from sprawl.client.job_steps import encode_signal
+from sprawl.client.message import Receipt
 from sprawl.client.publisher import MessageEncoder
 from sprawl.client.replacement import OnDuplicate, replacement_headers
+from sprawl.client.replies import encode_value
 from sprawl.client.tracing import Tracing
+from sprawl.client.urls import id_of, path_segment
 from sprawl.client.validation import check_payload, metadata_size, to_bytes
 from sprawl.errors import invalid_parameter
 from sprawl.limits import JOB_BATCH_ID_BYTES_MAX
@@ -25,6 +30,7 @@ from sprawl.outbox._connections import dialect_of, execute, execute_async
 from sprawl.outbox._row import (
     JOB_BATCH_TOPIC_PREFIX,
     REQUEST_ID_HEADER,
+    SIGNAL_TOPIC,
     Options,
     check_topic_name,
     encode_headers,
@@ -84,6 +90,22 @@ class JobOptions(TypedDict, total=False):
     max_delay_s: Seconds | None
     request_id: TextLike | None
     continues: str | None
+    encryption: Encryption | None
+
+
+class SignalOptions(TypedDict, total=False):
+    """The options of a signal in the outbox.
+
+    Attributes:
+        id: A job stores one signal with each id. The default is a new one for each call.
+        subscription: Needed only if several subscriptions deliver the job.
+        topic: Match the job's id only in this topic.
+        encryption: Keys with which to encrypt the value before it reaches the database.
+    """
+
+    id: TextLike | None
+    subscription: str | None
+    topic: str | None
     encryption: Encryption | None
 
 
@@ -195,6 +217,65 @@ async def submit_batch_async(
     """
     batch = JobBatch(jobs, then, subscription, on_failure)
     await execute_async(connection, _INSERT, _encode_job_batch(batch_id, batch, encryption))
+
+
+def signal(
+    connection: object,
+    job: Receipt | TextLike,
+    name: str,
+    value: object = None,
+    **options: Unpack[SignalOptions],
+) -> None:
+    """Add a signal to the connection's transaction. The relay sends it once, if that commits.
+
+    Args:
+        connection: As for ``add``.
+        job: The job's receipt, or any of its ids. The job may still be in the outbox.
+        name: The name that the job waits for.
+        value: Bytes or a JSON value.
+        **options: See ``SignalOptions``.
+
+    Raises:
+        TypeError: The connection or an argument has an unsupported type.
+        InvalidRequest: An argument is invalid.
+        TooLarge: The value exceeds 1 MiB.
+    """
+    execute(connection, _INSERT, _encode_signal(job, name, value, options))
+
+
+async def signal_async(
+    connection: object,
+    job: Receipt | TextLike,
+    name: str,
+    value: object = None,
+    **options: Unpack[SignalOptions],
+) -> None:
+    """Add a signal to the transaction of an asyncio connection, like ``signal``.
+
+    Args:
+        connection: As for ``add_async``.
+        job: The job's receipt, or any of its ids.
+        name: The name that the job waits for.
+        value: Bytes or a JSON value.
+        **options: See ``SignalOptions``.
+    """
+    await execute_async(connection, _INSERT, _encode_signal(job, name, value, options))
+
+
+def _encode_signal(
+    job: Receipt | TextLike, name: str, value: object, given: SignalOptions
+) -> dict[str, object]:
+    if unknown := given.keys() - SignalOptions.__optional_keys__:
+        raise TypeError(f"unknown option {min(unknown)!r}; see sprawl.outbox.SignalOptions")
+    path_segment(job_id := id_of(job), "job id")
+    scope = scope_of(job, given.get("subscription"), given.get("topic"))
+    encoded = encode_value(value, given.get("encryption"), "signal")
+    return dict.fromkeys(("key", "content_type", "ttl_s", "due_at")) | {
+        "job_id": escape_text(job_id),
+        "topic": SIGNAL_TOPIC,
+        "payload": encode_signal(name, encoded, given.get("id"), scope),
+        "headers": encode_headers({}, Options(job_id=job_id)),
+    }
 
 
 def _encode_job_batch(

@@ -15,7 +15,7 @@ from typing import Final
 
 from sprawl.client.topics import TopicDetails
 from sprawl.errors import NotAllowed, SprawlError, Timeout
-from sprawl.outbox._row import Attempt, Row
+from sprawl.outbox._row import SIGNAL_TOPIC, Attempt, Row
 from sprawl.outbox._sender import (
     Sender,
     choose_partition,
@@ -23,6 +23,7 @@ from sprawl.outbox._sender import (
     is_remembered,
     plan_attempt,
 )
+from sprawl.outbox._signal_round import SignalRound
 from sprawl.outbox._table import NEVER_S, Failure, Table
 
 _REJECTED_RETRY_S: Final = 60
@@ -60,13 +61,24 @@ class Round:
 
     async def run(self) -> None:
         """Publish the rows, and store the results."""
-        await asyncio.gather(*map(self._plan_topic, self._by_topic))
+        await asyncio.gather(*map(self._plan_topic, self._by_topic.keys() - {SIGNAL_TOPIC}))
         await self._table.set_attempts(self._new_attempts.items())
         await asyncio.gather(*(self._send_queue(*place) for place in self._queues))
         await self._table.delete(self.published)
         unsent = self._new_attempts.keys() - self._maybe_stored - set(self.published)
         await self._table.set_attempts([(one, None) for one in (*unsent, *self._cleared)])
+        if SIGNAL_TOPIC in self._by_topic:
+            await self._send_signals(self._by_topic[SIGNAL_TOPIC])
         await self._table.record_failures([*self._topic_failures(), *self.failures])
+
+    async def _send_signals(self, rows: Sequence[Row]) -> None:
+        signals = SignalRound(self._table, self._sender, self._is_late)
+        await signals.run(rows, self._now_s)
+        self.published.extend(signals.done)
+        for row, error in signals.rejected:
+            self._reject(row, error)
+        if signals.error is not None:
+            self.topic_errors[SIGNAL_TOPIC] = signals.error
 
     def _topic_failures(self) -> list[Failure]:
         """Put each topic's error on its oldest remaining row, where ``status`` shows it."""
@@ -172,9 +184,12 @@ class Round:
 
     async def _send_alone(self, row: Row, partition: int) -> None:
         if not self._is_held(row) and (error := await self._send([row], partition)) is not None:
-            retry_s = self._now_s + _REJECTED_RETRY_S
-            self.failures.append(Failure(row.id, row.job_id, row.topic, error.detail, retry_s))
-            self._held.update([(row.topic, row.key), (row.topic, row.job_id)])
+            self._reject(row, error)
+
+    def _reject(self, row: Row, error: SprawlError) -> None:
+        retry_s = self._now_s + _REJECTED_RETRY_S
+        self.failures.append(Failure(row.id, row.job_id, row.topic, error.detail, retry_s))
+        self._held.update([(row.topic, row.key), (row.topic, row.job_id)])
 
     async def _send(self, rows: Sequence[Row], partition: int) -> SprawlError | None:
         """Publish new rows, or one with an attempt. Return a rejection, and raise other errors."""

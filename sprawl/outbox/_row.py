@@ -21,6 +21,8 @@ from sprawl.util.topic_names import TOPIC_NAME_REGEX
 
 JOB_BATCH_TOPIC_PREFIX: Final = "job-batch:"
 """With the name of its subscription, this is the ``topic`` of a job batch's row."""
+SIGNAL_TOPIC: Final = "signal:"
+"""The ``topic`` of a signal's row, whose payload is the request. No relay can publish to this name."""
 REQUEST_ID_HEADER: Final = "outbox-request-id"
 """Tells apart the replacements of a job, which can have the same id and payload."""
 

@@ -18,6 +18,7 @@ from sprawl.client.reader import Reader
 from sprawl.client.replacement import replacement_headers
 from sprawl.client.routing import partition_of
 from sprawl.client.topics import TopicDetails
+from sprawl.client.urls import path_segment
 from sprawl.client.validation import to_bytes
 from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, SprawlError
 from sprawl.outbox._row import REQUEST_ID_HEADER, Attempt, Row, check_topic_name, is_topic_name
@@ -106,6 +107,14 @@ class Sender:
         except NotFound, NotAllowed:
             return False
         return True
+
+    async def signal(self, row: Row) -> None:
+        """Send the signal in a row."""
+        target = f"/v1/messages/{path_segment(row.job_id, 'job id')}:signal"
+        headers = (("Content-Type", "application/json"),)
+        await self._caller.call(
+            Request("POST", target, headers, to_bytes(row.payload), is_idempotent=True)
+        )
 
     async def publish(self, rows: Sequence[Row], partition: int, age_s: float | None) -> None:
         """Store all rows or none. They have one topic, and the options of the first apply to all.

@@ -10,7 +10,7 @@ from msgspec import Struct, json
 
 from sprawl.outbox._database import Database
 from sprawl.outbox._open_ids import RANGES, OpenIds
-from sprawl.outbox._row import ROW_COLUMNS, Attempt, Row, decode_row, escape_text
+from sprawl.outbox._row import ROW_COLUMNS, SIGNAL_TOPIC, Attempt, Row, decode_row, escape_text
 from sprawl.outbox._schema import NOW_S
 
 NEVER_S: Final = 1e18
@@ -66,7 +66,7 @@ class Table:
         # The addition keeps the planner from looking for held rows through the primary key.
         earlier = f"""SELECT 1 FROM sprawl_outbox AS held WHERE held.retry_s > {self._now_s}
             AND held.topic = own.topic AND held.id + 0 < own.id"""
-        # A row with options may be a replacement, which must not overtake a row with its job's id.
+        # A row with options may be a replacement or a signal, which keeps its order among its job's rows.
         select = f"""SELECT id, length(payload) + coalesce(length(headers), 0) AS size
             FROM sprawl_outbox AS own WHERE (retry_s IS NULL OR retry_s <= {self._now_s}) {topics}
             AND NOT EXISTS ({earlier} AND held.key = own.key)
@@ -81,6 +81,24 @@ class Table:
             ORDER BY position, id {limit}""",
             [*self._open_ids.parameters(), *paused_topics],
         )
+
+    async def find_job_rows(self, job_ids: Iterable[str], below_id: int) -> dict[str, int]:
+        """Return the id of the first row below ``below_id`` of each job that has one, except signals."""
+        by_column = {escape_text(one): one for one in job_ids}
+        select = f"""SELECT job_id, id FROM sprawl_outbox WHERE id < {below_id:d}
+            AND topic <> '{SIGNAL_TOPIC}' AND job_id IN ({", ".join("?" * len(by_column))})"""
+        values: list[object] = [*by_column]
+        if self._open_ids is not None:
+            # The offset keeps the planner from replacing the ranges with a scan of the table.
+            ranged = f"{select} AND id BETWEEN low AND high OFFSET 0"
+            select = f"SELECT job_id, id FROM {RANGES}, LATERAL ({ranged}) AS job"
+            values = [*self._open_ids.parameters(), *values]
+        found = await self._database.query(f"{select} ORDER BY id DESC", values)
+        return {by_column[job_id]: row_id for job_id, row_id in found}
+
+    async def postpone(self, ids: Sequence[int], retry_s: float) -> None:
+        """Hold rows until a time, without an error."""
+        await self._update({"retry_s": "float8"}, {(retry_s,): ids} if ids else {})
 
     async def narrow_scan(self) -> None:
         """Stop scanning ids that can have no row. Call it after each ``fetch_batch``."""

@@ -1,6 +1,7 @@
 """Signals, timelines and output in the Python and JavaScript clients."""
 
 import json
+import re
 import subprocess
 from contextlib import closing, contextmanager
 from queue import SimpleQueue
@@ -17,6 +18,7 @@ from tests.clients.drivers import JAVASCRIPT
 from tests.clients.proxy import Relay, open_proxy
 from tests.support.api.job_steps import Queue, step
 from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 from tests.support.security.encryption import key_pair
 
@@ -177,3 +179,35 @@ def test_output_waits_for_a_job_only_if_it_is_expected(queue, start, call):
         queue.call("POST", path, content="job", headers=headers)
         queue.steps(queue.pull(), encrypted("hello"))
         assert next(events)["value"] == "hello"
+
+
+def test_sprawlctl_signals_a_job_and_shows_its_timeline_and_output(queue, tmp_path):
+    def run(*words, status=0):
+        done = ctl(queue.deployment.nodes[0], "message", *words)
+        assert done.returncode == status, done.stderr
+        return done
+
+    (public := tmp_path / "public.pem").write_bytes(KEYS.public)
+    (private := tmp_path / "private.pem").write_bytes(KEYS.private)
+    keys = "--decrypt-with", private, "--allow-plaintext"
+    job_id, job = queue.start()
+    wait = {"name": "approval", "signal": "approved"}
+    queue.steps(job, encrypted("sent\x1b[2J"), step("charge", 12), wait=wait)
+    shown = run("status", job_id).stdout
+    assert "suspended in 'approval' until the signal 'approved'" in shown
+    assert re.search(r"timeline:\n.*\n.* step +charge .*\n.* wait +approval +1 +approved", shown)
+
+    assert "must be JSON" in run("signal", job_id, "approved", "ada", status=2).stderr
+    signal = "signal", job_id, "approved", str(10**30), "--id", "1", "--encrypt-to", public
+    assert [json.loads(run(*signal, "-o", "json").stdout)["duplicate"] for _ in "ab"] == [0, 1]
+    assert "encrypted" in run("timeline", job_id, "--values", status=1).stderr
+    entries = json.loads(run("timeline", job_id, "--values", *keys, "-o", "json").stdout)
+    assert [one["value"] for one in entries] == [12, None, 10**30]
+
+    queue.steps(job := queue.pull(), encrypted({"n": 1}))
+    queue.settle(job, "ack")
+    first, second = run("output", job_id, *keys).stdout.splitlines()
+    assert (first[:4], "\x1b" in first, second) == ("sent", False, '{"n":1}')
+    assert "has finished" in run("signal", job_id, "approved", status=1).stderr
+    run("cancel", cancelled := queue.publish(), "--yes")
+    assert "the job is cancelled" in run("output", cancelled, status=1).stderr

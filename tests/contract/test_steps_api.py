@@ -146,7 +146,13 @@ def test_cancelling_a_job_cancels_its_children_at_any_depth(queue):
         listed = queue.call("GET", f"{queue.path}/messages", params={"state": "waiting"})
         job_ids += [one["id"] for one in listed["messages"]]
     assert len(job_ids) == 3
-    queue.call("POST", f"/v1/messages/{job_ids[0]}:cancel", {})
+    path = f"/v1/messages/{job_ids[0]}:cancel"
+    preview = queue.call("POST", f"{path}?dry_run=true", {})
+    effects = [(one["resource"], one["name"], one["messages"]) for one in preview["effects"]]
+    assert effects == [("subscription", queue.name, 1), ("job_batch", f"{job_ids[0]}.1", 1)]
+    assert "cancelled" not in {queue.status(one)["state"] for one in job_ids}
+    done = queue.call("POST", f"{path}?confirm={preview['confirmation']}", {})
+    assert done["effects"] == preview["effects"]
     until(lambda: {queue.status(one)["state"] for one in job_ids} == {"cancelled"})
 
 

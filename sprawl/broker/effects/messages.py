@@ -57,6 +57,16 @@ def cancel_effects(results: Mapping[str, CancelResult], message_id: str = "") ->
     return effects
 
 
+def child_effects(pending_counts: Mapping[str, int]) -> Effects:
+    """Return the effects of cancelling a job's children, given the pending members by job batch."""
+    effects = Effects()
+    for batch_id, pending in pending_counts.items():
+        subject, count = Subject("job_batch", batch_id), Count(pending, is_exact=False)
+        text = f"{subject} cancels {count.of('pending child job')}"
+        effects.add(subject.effect("skip", text, count))
+    return effects
+
+
 def has_retention_limits(broker: BrokerServices, name: str) -> bool:
     """Return whether cancelling a message may let its topic remove other messages."""
     topic = broker.engine.topics.get(name)

@@ -8,7 +8,12 @@ from collections.abc import Collection
 from typing import Any, Final, NamedTuple
 
 from sprawl.broker.effects.confirmation import Confirmation
-from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
+from sprawl.broker.effects.messages import (
+    cancel_effects,
+    child_effects,
+    predict_cancel,
+    preview_released_holds,
+)
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.explain.message_state import (
     find_requested,
@@ -45,12 +50,16 @@ _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
 
 
 class Cancelled(NamedTuple):
-    """A message's broker id, and each subscription's result. The caller must not learn ``hidden``."""
+    """A message's broker id, and each subscription's result. The caller must not learn ``hidden``.
+
+    ``children`` is the part of ``effects`` that concerns the job's children.
+    """
 
     message_id: str
     results: dict[str, CancelResult]
     hidden: Collection[str]
     effects: Effects
+    children: Effects
 
 
 class CancelMessage(Operation[Cancelled], frozen=True):
@@ -65,26 +74,32 @@ async def _cancel(it: Execution, op: CancelMessage) -> Cancelled:
     message_id, names, finished, hidden = await authorize_change(it, op.target, "cancel")
     released = await preview_released_holds(it.broker, it.principal, message_id, names)
 
-    def effects_of(results: dict[str, CancelResult]) -> Effects:
+    ended: dict[str, CancelResult] = {
+        name: "cancelled" if state == "cancelled" else "settled" for name, state in finished.items()
+    }
+
+    async def with_children(results: dict[str, CancelResult], *, is_dry: bool) -> Cancelled:
         visible = {name: one for name, one in results.items() if name not in hidden}
         if effects := cancel_effects(visible, message_id):
             effects.extend(released)
-        return effects
+        children = Effects()
+        for name, result in (results | ended).items():
+            if result in _CANCELLED_STATES and it.broker.steps.logs.has_steps(name):
+                pending = await it.broker.operations.run(CancelChildren(name, [message_id], is_dry))
+                children.extend(child_effects({} if name in hidden else pending))
+        effects.extend(children)
+        return Cancelled(message_id, results | ended, hidden, effects, children)
 
-    if op.is_dry:
-        results = await predict_cancel(it.broker, message_id, names)
-    else:
-        if op.confirmation is not None:
-            op.confirmation.check(effects_of(await predict_cancel(it.broker, message_id, names)))
-        operations = {name: CancelDelivery(name, message_id) for name in names}
-        results = await run_in_subscriptions(it.broker.operations, operations, "cancelled")
-    effects = effects_of(results)
-    for name, state in finished.items():
-        results[name] = "cancelled" if state == "cancelled" else "settled"
-    for name, result in () if op.is_dry else results.items():
-        if result in _CANCELLED_STATES and it.broker.steps.logs.has_steps(name):
-            await it.broker.operations.run(CancelChildren(name, [message_id]))
-    return Cancelled(message_id, results, hidden, effects)
+    if op.is_dry or op.confirmation is not None:
+        preview = await with_children(
+            await predict_cancel(it.broker, message_id, names), is_dry=True
+        )
+        if op.is_dry or op.confirmation is None:
+            return preview
+        op.confirmation.check(preview.effects)
+    operations = {name: CancelDelivery(name, message_id) for name in names}
+    results = await run_in_subscriptions(it.broker.operations, operations, "cancelled")
+    return await with_children(results, is_dry=False)
 
 
 async def _cancel_as_owner(it: Execution, op: CancelDelivery) -> CancelResult:

@@ -33,7 +33,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         steps.CancelChildren,
         BY_SUBSCRIPTION,
-        lambda it, op: it.broker.steps.logs.cancel_children(op.subscription, op.message_ids),
+        lambda it, op: it.broker.steps.logs.cancel_children(op),
         is_write=True,
     ),
 )

@@ -186,14 +186,16 @@ class Steps:
             with suppress(NotFound):
                 await router.run(CancelChildren(found.name, list(message_ids)))
 
-    async def cancel_children(self, name: str, message_ids: Sequence[str]) -> None:
+    async def cancel_children(self, request: CancelChildren) -> dict[str, int]:
         """Cancel the job batches of some jobs. Each of those does the same for its members."""
-        store = self.store_of(self._delivery.table.get(name))
-        for some in batched(map(parse_message_id, message_ids), _LOADS_AT_ONCE, strict=False):
+        store = self.store_of(self._delivery.table.get(request.subscription))
+        positions, pending = map(parse_message_id, request.message_ids), dict[str, int]()
+        for some in batched(positions, _LOADS_AT_ONCE, strict=False):
             with store.holding() as hold:
                 for log in filter(None, await self._hold_logs(store, hold, some)):
-                    await self._cancel_job_batches(store, log)
+                    pending |= await self._cancel_job_batches(store, log, request.is_dry)
             await asyncio.sleep(0)
+        return pending
 
     async def _hold_logs(
         self, store: StepStore, hold: _Hold, positions: Sequence[Position | None]
@@ -309,8 +311,10 @@ class Steps:
             await store.commit([log])
         return Timeline(entries, sequence, is_complete, wait)
 
-    async def _cancel_job_batches(self, store: StepStore, log: StoredLog) -> None:
-        router = store.explainer.router
+    async def _cancel_job_batches(
+        self, store: StepStore, log: StoredLog, is_dry: bool = False
+    ) -> dict[str, int]:
+        router, pending = store.explainer.router, {}
         for step in log.steps_with_children():
             batch = await router.run(FindJobBatch(step.reference))
             if batch is None or batch.ended_ns is not None:
@@ -318,7 +322,10 @@ class Steps:
             # Any reader of the job's topic can name a job batch after the job.
             if batch.author == step.author or set(batch.subscription_ids) == {store.live.number}:
                 with suppress(NotFound):
-                    await router.run(CancelJobBatch(batch.id))
+                    _, count = await router.run(CancelJobBatch(batch.id, is_dry))
+                    if count is not None:
+                        pending[batch.id] = count
+        return pending
 
 
 class _Writes:

@@ -262,11 +262,13 @@ async def cancel(call: Call) -> Response:
             cancellation = job_batch_ids.as_cancellation(batch)
             return effects_response(call, effects, cancellation, requested=effects)
         target = job_batch_ids.final_job_of(batch, call.principal)
-    message_id, results, hidden, effects = await call.run(
+    message_id, results, hidden, effects, children = await call.run(
         CancelMessage(target, is_dry_run(call), call.confirmation)
     )
     document = describe_cancellation(message_id, results, hidden)
-    return effects_response(call, effects, document, requested=cancel_effects(results))
+    return effects_response(
+        call, effects, document, requested=[*cancel_effects(results), *children]
+    )
 
 
 def _target(call: Call, request: CancelRequest) -> MessageTarget:

@@ -75,8 +75,12 @@ class ReadSteps(Operation[Timeline], tag=211, frozen=True):
     wait_s: float = 0
 
 
-class CancelChildren(Operation[None], tag=212, frozen=True):
-    """Cancel the job batches that some jobs have started. A redriven copy stands for its job."""
+class CancelChildren(Operation[dict[str, int]], tag=212, frozen=True):
+    """Cancel the job batches that some jobs have started. A redriven copy stands for its job.
+
+    Return the number of pending members of each job batch that had not ended.
+    """
 
     subscription: str
     message_ids: list[str]
+    is_dry: bool = False

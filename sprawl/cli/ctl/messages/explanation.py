@@ -1,4 +1,4 @@
-"""Print a message's explanation and a job's attempts for people."""
+"""Print a message's explanation and a job's attempts and timeline for people."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -6,6 +6,7 @@ from typing import Final
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.client.explain import Attempt, DeliveryExplanation, Explanation
+from sprawl.client.job_timeline import TimelineEntry
 from sprawl.util.text import without_traceback
 
 _STORAGE_FIELDS: Final = (
@@ -18,6 +19,7 @@ _STORAGE_FIELDS: Final = (
     "expires",
     "expires_by",
 )
+_ENTRY_DETAILS: Final = ("attempt", "signal", "until", "job_batch")
 
 
 def print_explanation(found: Explanation, *, with_storage: bool) -> None:
@@ -48,6 +50,17 @@ def attempt_rows(history: Sequence[Attempt]) -> list[dict[str, object]]:
         }
         for one in history
     ]
+
+
+def timeline_rows(entries: Sequence[TimelineEntry]) -> list[dict[str, object]]:
+    """Convert a job's timeline to the rows of a table, without the columns that are empty."""
+    rows = []
+    for one in entries:
+        row: dict[str, object] = {"at": one.at, "kind": one.kind, "name": one.name}
+        details = {name: getattr(one, name) for name in _ENTRY_DETAILS}
+        details["value"] = None if one.value is None else out.encoded(one.value)
+        rows.append(row | {name: value for name, value in details.items() if value})
+    return rows
 
 
 def _print_delivery(found: DeliveryExplanation) -> None:

@@ -10,15 +10,15 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import decrypt_options
 from sprawl.cli.ctl.common.options import Duration, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run, with_client
-from sprawl.cli.ctl.messages.explanation import attempt_rows
+from sprawl.cli.ctl.messages.explanation import attempt_rows, timeline_rows
 from sprawl.cli.ctl.messages.request import print_result
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption
 from sprawl.client.job_status import JobStatus
 from sprawl.util.text import without_traceback
 
-_topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID only in this topic.")
-_subscription_option: Final = click.option(
+topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID only in this topic.")
+subscription_option: Final = click.option(
     "--subscription", metavar="NAME", help="Needed if several subscriptions deliver the job."
 )
 _timeout_option: Final = click.option(
@@ -53,14 +53,14 @@ _FIELDS: Final = (
 
 @click.command()
 @click.argument("name", metavar="ID")
-@_topic_option
-@_subscription_option
+@topic_option
+@subscription_option
 @with_client
 @output_option
 async def status(
     client: Client, name: str, topic: str | None, subscription: str | None, output: str
 ) -> None:
-    """Show a job's state, attempts and progress.
+    """Show a job's state, attempts, progress and timeline.
 
     With -o raw, it prints only the state.
     """
@@ -69,8 +69,8 @@ async def status(
 
 @click.command()
 @click.argument("name", metavar="ID")
-@_topic_option
-@_subscription_option
+@topic_option
+@subscription_option
 @_timeout_option
 @with_client
 @output_option
@@ -105,14 +105,17 @@ def _print_status(found: JobStatus, output: str) -> None:
         "error": found.error and without_traceback(found.error),
         "progress": found.progress_at and out.encoded(found.progress),
         "history": attempt_rows(found.history),
+        "timeline": found.timeline and timeline_rows(found.timeline.entries),
     }
     out.record({field: value for field, value in row.items() if value}, output)
+    if output == "table" and found.timeline and found.timeline.next_after is not None:
+        out.line(f"and more; `sprawlctl message timeline {found.id}` lists all entries")
 
 
 @click.command()
 @click.argument("name", metavar="ID")
-@_topic_option
-@_subscription_option
+@topic_option
+@subscription_option
 @_timeout_option
 @nodes_option
 @decrypt_options

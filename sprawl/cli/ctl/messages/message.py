@@ -18,7 +18,7 @@ from sprawl.cli.ctl.common.previews import (
     print_preview,
 )
 from sprawl.cli.ctl.common.runner import run, with_client
-from sprawl.cli.ctl.messages import job_status
+from sprawl.cli.ctl.messages import job_status, job_steps
 from sprawl.cli.ctl.messages.explanation import print_explanation
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
@@ -36,12 +36,15 @@ _topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID on
 
 @click.group()
 def message() -> None:
-    """Look up, follow, promote or cancel a message by id."""
+    """Look up, follow, signal, promote or cancel a message by id."""
 
 
 message.add_command(job_status.status)
 message.add_command(job_status.wait)
 message.add_command(job_status.result)
+message.add_command(job_steps.signal)
+message.add_command(job_steps.timeline)
+message.add_command(job_steps.follow_output)
 
 
 @message.command("get")

@@ -1,5 +1,5 @@
 // @ts-check
-// The attempts of a job, on a time axis that runs from its publish to its latest event.
+// The attempts and steps of a job, on a time axis that runs from its publish to its latest event.
 import { duration, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
@@ -13,6 +13,7 @@ import { html } from "../lib/preact.js";
  * @property {string} [ended] Absent for the attempt that is running.
  * @property {(string | null | false)[]} [notes]
  * @property {string | null} [error]
+ * @property {unknown} [detail]
  */
 
 /** The width of the shortest bar, as a percentage of the axis. */
@@ -53,16 +54,24 @@ function entriesOf({ published, history, state, attempts, stopping, until, lease
   return entries;
 }
 
-/** @param {{job: JobStatus}} props */
-export function Timeline({ job }) {
-  const entries = entriesOf(job);
+/** @type {(entry: Entry) => number} */
+const beginMs = ({ started, ended }) => Date.parse(started ?? ended ?? "") || Number.MAX_SAFE_INTEGER;
+
+/** @param {{job: JobStatus, steps: Entry[]}} props */
+export function Timeline({ job, steps }) {
+  // The clocks of workers and nodes can differ, so each list keeps its own order.
+  const pending = [...steps];
+  const entries = entriesOf(job).flatMap((entry, index) => {
+    const laterIndex = pending.findIndex((one) => beginMs(one) >= beginMs(entry));
+    return index ? [...pending.splice(0, laterIndex < 0 ? pending.length : laterIndex), entry] : [entry];
+  }).concat(pending);
   const times = entries.flatMap(({ started, ended }) => [started, ended]).flatMap((one) => (one ? [Date.parse(one)] : []));
   const firstMs = Math.min(...times);
   const spanMs = Math.max(1, Math.max(...times) - firstMs);
   const positionOf = (/** @type {string} */ text) => (Date.parse(text) - firstMs) / spanMs * (100 - BAR_WIDTH_MIN);
   /** @param {Entry} entry */
   function bar({ started, ended }) {
-    if (!ended || !job.history.length) return null;
+    if (!ended || !(job.history.length || steps.length)) return null;
     const start = positionOf(started ?? ended);
     const width = Math.max(0, positionOf(ended) - start) + BAR_WIDTH_MIN;
     return html`<svg aria-hidden="true"><rect x="${start}%" width="${width}%" height="100%" rx="3" /></svg>`;
@@ -77,6 +86,7 @@ export function Timeline({ job }) {
               ${[(entry.started ?? entry.ended) && time(entry.started ?? entry.ended), ...entry.notes ?? []].filter(Boolean).join(" · ")}
             </span>
           </div>
+          ${entry.detail}
           ${bar(entry)}
           ${entry.error && html`<pre tabindex="0">${entry.error}</pre>`}
         </li>`)}

@@ -43,6 +43,18 @@
  *
  * @typedef {{json?: unknown, base64?: string, encrypted?: string, error?: {type: string, message: string}}} JobResult
  *
+ * @typedef {object} StepEntry
+ * @property {number} sequence
+ * @property {"step" | "cursor" | "wait" | "received" | "elapsed" | "signal"} kind
+ * @property {string} name
+ * @property {string} at
+ * @property {number} [attempt]
+ * @property {string} [signal]
+ * @property {string} [until]
+ * @property {string} [job_batch]
+ *
+ * @typedef {{entries: StepEntry[], next_after: number | null}} TimelinePage
+ *
  * @typedef {object} JobStatus
  * @property {string} id
  * @property {string | null} publisher_id
@@ -66,6 +78,8 @@
  * @property {string | null} progress_at
  * @property {Attempt[]} history
  * @property {JobResult | null} result
+ * @property {boolean} final
+ * @property {TimelinePage} [timeline]
  */
 
 /**

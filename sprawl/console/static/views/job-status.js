@@ -2,7 +2,6 @@
 // One job in one subscription: its state, progress, result or error, and attempts.
 import { Notice } from "../components/feedback.js";
 import { progressBar, progressText } from "../components/job-state.js";
-import { Timeline } from "../components/job-timeline.js";
 import { Card, Facts } from "../components/page.js";
 import { Payload } from "../components/payload.js";
 import { ago, count, sentence } from "../lib/format.js";
@@ -10,6 +9,7 @@ import { stringify } from "../lib/json.js";
 import { html } from "../lib/preact.js";
 import { useRights } from "../lib/rights.js";
 import { link, queryString } from "../lib/router.js";
+import { StepTimeline } from "./job-steps.js";
 import { timeUntil } from "./subscription-messages.js";
 
 /** @import { JobResult, JobStatus } from "../lib/types.js" */
@@ -27,7 +27,7 @@ function Summary({ job }) {
   const items = [
     ["Task", code(job.task ?? null)],
     ["State", sentence(job.reason)],
-    ["Due", job.state === "delayed" && timeUntil(job.until)],
+    ["Due", job.state === "delayed" && job.until && timeUntil(job.until)],
     ["Blocked by", linkTo(link("messages", job.blocked_by) + queryString({ subscription }), job.blocked_by)],
     ["Attempts", Boolean(job.attempts) && count(job.attempts)],
     ["Subscription", linkTo(link("subscriptions", subscription), subscription)],
@@ -56,8 +56,8 @@ function Result({ id, result }) {
   return html`<${Payload} message=${{ id: `${id}-result`, ...value }} />`;
 }
 
-/** @param {{job: JobStatus}} props */
-export function JobDetails({ job }) {
+/** @param {{job: JobStatus, reload: () => void}} props */
+export function JobDetails({ job, reload }) {
   const { id, result, error, subscription, batch } = job;
   const batchNotice = batch && html`
     <${Notice}><span>This is the ID of job batch <a href=${link("batches", batch.id)}>${batch.id}</a>.</span><//>`;
@@ -77,7 +77,7 @@ export function JobDetails({ job }) {
         <${Summary} job=${job} />
       </div>
       <${Card} title="Timeline">
-        <${Timeline} job=${job} />
+        <${StepTimeline} key=${id} job=${job} reload=${reload} />
         ${subscription && !job.has_history && html`
           <p class="job-section muted">To record each attempt, turn on History in the settings of ${subscription}.</p>`}
       <//>

@@ -89,7 +89,7 @@ function Job({ id, subscription }) {
     <${JobSearch} id=${id} subscription=${subscription} />
     ${isAmbiguous
       ? html`<${Notice}>Several subscriptions deliver this message. Choose one to see its attempts.<//>`
-      : html`<${Loaded} resource=${status}>${() => html`<${JobDetails} job=${job} />`}<//>`}
+      : html`<${Loaded} resource=${status}>${() => html`<${JobDetails} job=${job} reload=${reload} />`}<//>`}
     ${isExplainable && html`<${Explanation} resource=${explained} />`}`;
 }
 

@@ -40,6 +40,7 @@ export function CancelJob({ id, name: publisherId, facts, deliveries, reload }) 
       <${DialogButton} danger label="Cancel job" title="Cancel job ${publisherId ?? id}" dismissLabel="Keep job"
         changes=${changes} onDone=${finish}>
         <p>Message <code>${id}</code> will not start again. If it is running, its worker is told to stop. The topic keeps it.</p>
+        <p>This also cancels any child jobs that it has started, at any depth.</p>
         ${facts && html`<${Facts} items=${facts} />`}
         <${Field} as="select" label="Subscription" name="subscription">
           ${names.length > 1 && html`<option value="">All ${names.length} in which it is unfinished</option>`}
