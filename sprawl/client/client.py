@@ -25,7 +25,7 @@ from sprawl.client.credentials import (
     resolve_credentials,
 )
 from sprawl.client.dead_letters import DeadLetters
-from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
+from sprawl.client.durations import Seconds, WholeSeconds, to_seconds, to_whole_seconds
 from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.explain import Explanation, explain_message
 from sprawl.client.final_failure import FailureHook, FinalFailures
@@ -790,6 +790,35 @@ class Client:
         """
         steps = JobSteps(self._caller, self._replies, job, subscription, topic)
         return steps.output(after, wait_for_publish)
+
+    async def output_url(
+        self,
+        job: Receipt | TextLike,
+        *,
+        ttl_s: WholeSeconds = 3600,
+        subscription: str | None = None,
+        topic: str | None = None,
+        wait_for_publish: bool | None = None,
+    ) -> str:
+        """Return a URL with which a browser's ``EventSource`` follows one job's output.
+
+        Args:
+            job: Its receipt, or any of its ids.
+            ttl_s: Time for which the URL can connect and reconnect, at most a week.
+            subscription: Needed only if several subscriptions deliver the job.
+            topic: Match the id only in this topic.
+            wait_for_publish: Accept a job that does not exist yet, for which the browser then
+                waits. The default is true for an id that the outbox has generated.
+
+        Returns:
+            A URL of one of this client's nodes. With authentication, it contains a ticket.
+
+        Raises:
+            NotFound: The job or the subscription does not exist.
+            NotAllowed: This client may not see the job's result.
+        """
+        steps = JobSteps(self._caller, self._replies, job, subscription, topic)
+        return await steps.output_url(to_whole_seconds(ttl_s), wait_for_publish)
 
     async def explain(
         self,

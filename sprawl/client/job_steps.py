@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any, Final, Literal
 
-from msgspec import Raw, structs
+from msgspec import Raw, Struct, structs
 
 from sprawl.client import bounds
 from sprawl.client._record import JsonRecord
@@ -49,6 +49,10 @@ class OutputEvent(JsonRecord, frozen=True):
     value: Any = None
     discarded: list[int] = []  # noqa: RUF012 - msgspec copies it
     state: str | None = None
+
+
+class _JobTicket(Struct):
+    path: str
 
 
 def encode_signal(
@@ -128,6 +132,13 @@ class JobSteps:
         finally:
             if not reading.cancel() and not reading.cancelled():
                 reading.exception()
+
+    async def output_url(self, ttl_s: int, wait_for_publish: bool | None) -> str:
+        """Return a URL for a browser. See ``Client.output_url``."""
+        job = self._scope | {"id": self._id, "wait_for_publish": wait_for_publish}
+        body = {"job": job, "ttl_s": ttl_s}
+        ticket = await self._caller.call_json("POST", "/v1/tickets", body, _JobTicket)
+        return self._caller.pool.address.url + ticket.path
 
     async def _read(self, stream: _EventStream, wait_for_publish: bool) -> None:
         """Fill the stream's queue, which the limit of a job's output bounds, until the job ends."""

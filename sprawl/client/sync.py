@@ -454,6 +454,7 @@ class Client:
     signal = blocking(AsyncClient.signal)
     timeline = blocking(AsyncClient.timeline)
     output = blocking_iterator(AsyncClient.output)
+    output_url = blocking(AsyncClient.output_url)
     submit_batch = blocking(AsyncClient.submit_batch)
     explain = blocking(AsyncClient.explain)
     cancel = blocking(AsyncClient.cancel)

@@ -16,7 +16,7 @@ from sprawl.security.acls import ALL_USERS, AclSet
 from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights, referenced_claims
 from sprawl.security.forwarding import PrincipalForwarding
 from sprawl.security.policy import AccessPolicy
-from sprawl.security.principal import ClaimValues, Principal, with_acls, with_denials
+from sprawl.security.principal import ClaimValues, Principal, TicketJob, with_acls, with_denials
 from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rights import ANONYMOUS, is_granted_name, may_consume, may_fetch, may_read
 from sprawl.security.rules import (
@@ -269,11 +269,19 @@ class RuleAuthenticator:
             subscriptions=(verified.subscription,) if verified.subscription else NO_SUBSCRIPTIONS,
             quotas=issuer.quotas,
             expires_at_s=issuer.expires_at_s,
+            job=verified.job,
+            issuer=issuer if verified.job else None,
             policy=self.policy,
         )
 
     def issue_ticket(
-        self, caller: Principal, token: str, topics: Sequence[str], subscription: str, ttl_s: float
+        self,
+        caller: Principal,
+        token: str,
+        topics: Sequence[str],
+        subscription: str,
+        ttl_s: float,
+        job: TicketJob | None = None,
     ) -> tuple[str, float]:
         """Return a ticket and its expiry. Raises NotAllowed if it exceeds the caller's rights.
 
@@ -292,7 +300,7 @@ class RuleAuthenticator:
             raise NotAllowed("the credential is no longer valid", code="unauthenticated")
         expires_at_s = self._clock.now_ns() / SECOND_NS + ttl_s
         expires_at_s = min(expires_at_s, caller.expires_at_s or expires_at_s)
-        ticket = Ticket(identity, tuple(topics), subscription, expires_at_s)
+        ticket = Ticket(identity, tuple(topics), subscription, expires_at_s, job)
         if not (_may_issue(caller, ticket) and _may_issue(current, ticket)):
             raise NotAllowed("a ticket cannot grant more than the caller itself may read")
         text = sign_ticket(ticket, self._ticket_keys()[0])

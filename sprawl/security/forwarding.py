@@ -33,6 +33,8 @@ class PrincipalForwarding:
 
     def for_peer(self, principal: Principal) -> Principal:
         """Replace the shared bindings with their digest."""
+        if principal.issuer is not None:
+            return replace(principal, issuer=self.for_peer(principal.issuer))
         large = (one for one in principal.acls if len(one.bindings) > _INLINE_BINDINGS_MAX)
         if (shared := next((one for one in large if one in self._recent), None)) is None:
             return principal
@@ -42,6 +44,8 @@ class PrincipalForwarding:
 
     def from_peer(self, principal: Principal) -> Principal:
         """Attach this node's policy and bindings. Raises Unavailable if it lacks their version."""
+        if principal.issuer is not None:
+            principal = replace(principal, issuer=self.from_peer(principal.issuer))
         acls = [self._deduplicate(one) for one in principal.acls]
         if digest := principal.shared_acls_digest:
             if (

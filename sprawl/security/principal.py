@@ -34,6 +34,17 @@ class Quotas:
 
 
 @dataclass(frozen=True, slots=True)
+class TicketJob:
+    """The job whose output a ticket may follow, with the parameters that select it."""
+
+    id: str
+    topic: str | None = None
+    subscription: str | None = None
+    idempotency_key: str | None = None
+    wait_for_publish: bool | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class Principal:
     """An authenticated caller and its rights. Principals with the same name share their quota usage."""
 
@@ -70,6 +81,10 @@ class Principal:
     """
     shared_acls_digest: str = ""
     """Stands for the set of `User:*` while the principal is sent to a peer."""
+    job: TicketJob | None = None
+    """The job of a ticket that has no other rights."""
+    issuer: Principal | None = None
+    """With ``job``, the credential whose rights decide whether it may see that job."""
     policy: AccessPolicy = field(default=NO_POLICY, compare=False, repr=False)
 
     @property

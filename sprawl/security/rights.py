@@ -134,7 +134,7 @@ def may_read_any(principal: Principal) -> bool:
 
 def may_follow_any(principal: Principal) -> bool:
     """Return True if a caller that is not an admin may see the status of some topic's jobs."""
-    return may_read_any(principal) or may_publish_any(principal)
+    return may_read_any(principal) or may_publish_any(principal) or principal.job is not None
 
 
 def may_fetch(principal: Principal | None, topic: str) -> bool:

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import Struct
 
-from sprawl.security.principal import ClaimValues
+from sprawl.security.principal import ClaimValues, TicketJob
 from sprawl.util.decoding import prepared
 
 
@@ -37,12 +37,16 @@ class Identity(Struct, frozen=True, array_like=True):
 
 
 class Ticket(Struct, frozen=True, array_like=True):
-    """Permission to read ``topics``, also through ``subscription`` if that is not empty."""
+    """Permission to read ``topics``, also through ``subscription`` if that is not empty.
+
+    With a ``job``, it has no topics, and only follows that job's output.
+    """
 
     issuer: Identity
     topics: tuple[str, ...]
     subscription: str
     expires_at_s: float
+    job: TicketJob | None = None
 
 
 def sign_ticket(ticket: Ticket, key: bytes) -> str:

@@ -7,6 +7,7 @@ from contextlib import closing, contextmanager
 from queue import SimpleQueue
 from threading import Thread
 
+import httpx
 import msgspec
 import pytest
 
@@ -35,7 +36,7 @@ const print = (value) => console.log(JSON.stringify(value));
 const { wait_for_publish: waitForPublish, ...others } = options;
 try {
   if (method === "output") for await (const event of client.output(...args, { ...others, waitForPublish })) print(event);
-  else print(await client[method](...args, options));
+  else print(await client[method.replace("_url", "Url")](...args, options));
 } catch (error) {
   print({ code: error.code ?? error.stack });
 }
@@ -179,6 +180,14 @@ def test_output_waits_for_a_job_only_if_it_is_expected(queue, start, call):
         queue.call("POST", path, content="job", headers=headers)
         queue.steps(queue.pull(), encrypted("hello"))
         assert next(events)["value"] == "hello"
+
+
+def test_output_url_needs_no_ticket_without_authentication(queue, call):
+    job_id, job = queue.start()
+    queue.steps(job, encrypted("hello"))
+    queue.settle(job, "ack")
+    url = call("output_url", job_id, subscription=queue.name)
+    assert httpx.get(url, timeout=60).text.count("data: ") == 2
 
 
 def test_sprawlctl_signals_a_job_and_shows_its_timeline_and_output(queue, tmp_path):

@@ -8,8 +8,8 @@ import { JobBatches, submitBatch } from "./job-batches.js";
 import type { JobBatch, JobBatchStatus } from "./job-batches.js";
 import { explainMessage, getStatus, jobPath, WAIT_OPTIONS, waitForEnd, waitForResult } from "./job-status.js";
 import type { Explanation, JobScope, JobStatus, TimelineEntry, WaitOptions } from "./job-status.js";
-import { followOutput, readTimeline, sendSignal } from "./job-steps.js";
-import type { OutputEvent, OutputOptions, SignalOptions, SignalReceipt } from "./job-steps.js";
+import { createOutputUrl, followOutput, readTimeline, sendSignal } from "./job-steps.js";
+import type { OutputEvent, OutputOptions, OutputUrlOptions, SignalOptions, SignalReceipt } from "./job-steps.js";
 import { JobWaiter } from "./job-waiter.js";
 import { listKeys, NO_OVERRIDE, setKey } from "./key-overrides.js";
 import type { KeyOverride, KeySettings } from "./key-overrides.js";
@@ -268,6 +268,12 @@ export class Client {
   output<T = unknown>(job: Receipt | string, options: OutputOptions = {}): AsyncIterableIterator<OutputEvent<T>> {
     checkOptions("output", options, ["after", "subscription", "topic", "signal", "waitForPublish"]);
     return followOutput(this.#caller, job, options) as AsyncIterableIterator<OutputEvent<T>>;
+  }
+
+  /** Returns a URL with which a browser's `EventSource` follows this job's output, and nothing else. */
+  async outputUrl(job: Receipt | string, options: OutputUrlOptions = {}): Promise<string> {
+    checkOptions("outputUrl", options, ["ttlMs", "subscription", "topic", "waitForPublish"]);
+    return createOutputUrl(this.#caller, job, options);
   }
 
   /** Finds out what each subscription has done with a message. */

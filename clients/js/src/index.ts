@@ -17,7 +17,7 @@ export type {
 } from "./job-batches.js";
 export type { FailureHook } from "./final-failure.js";
 export type { Attempt, Delivery, Explanation, JobScope, JobStatus, TimelineEntry, TimelinePage, WaitOptions } from "./job-status.js";
-export type { OutputEvent, OutputOptions, SignalOptions, SignalReceipt } from "./job-steps.js";
+export type { OutputEvent, OutputOptions, OutputUrlOptions, SignalOptions, SignalReceipt } from "./job-steps.js";
 export type { KeyOverride, KeySettings } from "./key-overrides.js";
 export type { JobInfo, JobState, WorkerInfo, WorkerList } from "./listings.js";
 export type { Message } from "./message.js";

@@ -2,7 +2,7 @@
 import { OUTAGE_MS_MAX } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { Condition } from "./condition.js";
-import { hasCode } from "./errors.js";
+import { checkRange, hasCode } from "./errors.js";
 import { describeJob, jobPath } from "./job-status.js";
 import type { JobScope, TimelineEntry, TimelinePage } from "./job-status.js";
 import { UNPUBLISHED_CODES } from "./job-waiter.js";
@@ -39,6 +39,13 @@ export type OutputEvent<T = unknown> =
   | { kind: "discard"; id: number; discarded: number[] }
   | { kind: "end"; state: string };
 
+export interface OutputUrlOptions extends JobScope {
+  /** The time for which the URL can connect and reconnect. The default is an hour, and the limit a week. */
+  ttlMs?: number;
+  /** Accept a job that does not exist yet. The default is true for an id that the outbox has generated. */
+  waitForPublish?: boolean;
+}
+
 interface ServerEvent {
   id: string;
   event?: string;
@@ -48,6 +55,7 @@ interface ServerEvent {
 // The node ends each response after this time, so the usual timeouts detect a lost connection.
 const STREAM_S = 20;
 const PAUSE_MS = 250;
+const HOUR_MS = 3_600_000;
 
 export async function sendSignal(caller: Caller, job: Receipt | string, name: string, value: unknown, options: SignalOptions) {
   const { id, ...scope } = describeJob(job, options);
@@ -100,6 +108,14 @@ export async function* followOutput(caller: Caller, job: Receipt | string, optio
   } finally {
     stop.abort();
   }
+}
+
+export async function createOutputUrl(caller: Caller, job: Receipt | string, options: OutputUrlOptions) {
+  const { ttlMs = HOUR_MS, waitForPublish } = options;
+  checkRange("ttlMs", ttlMs, 1);
+  const body = { job: { ...describeJob(job, options), wait_for_publish: waitForPublish }, ttl_s: Math.ceil(ttlMs / 1000) };
+  const { path } = await caller.call<{ path: string }>("POST", "/v1/tickets", { body });
+  return caller.nodes.preferredUrl + path;
 }
 
 /** Passes on each complete event once, across several responses, until the job ends. */

@@ -18,6 +18,8 @@ _CONSUMER_PATH: Final = re.compile(r"/v1/subscriptions/([^/]+?)(?::|%3[Aa])pull"
 
 def has_lost_nothing(old: Principal, new: Principal) -> bool:
     """Return True if ``new`` may do everything that ``old`` may."""
+    if old.issuer is not None:
+        return new.issuer is not None and has_lost_nothing(old.issuer, new.issuer)
     before = old.acls or (AclSet(),) * len(new.acls)
     has_acls = len(before) == len(new.acls) and all(
         map(AclSet.includes, new.acls, before, strict=False)

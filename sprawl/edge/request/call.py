@@ -111,7 +111,8 @@ class Call(Struct, kw_only=True):
     ``url_path`` is percent-encoded, and ``path`` contains its decoded parameters. ``peer`` is the
     client's address, or empty if unknown.
     ``response_body`` allows direct writes to a streaming response once it has started. Handlers
-    add to ``warnings`` when they ignore part of the request.
+    add to ``warnings`` when they ignore part of the request. ``acting_as`` replaces the caller, as
+    the issuer of a job's ticket does.
     """
 
     context: Context
@@ -127,11 +128,12 @@ class Call(Struct, kw_only=True):
     response_body: Body | None = None
     guard: Guard | None = None
     warnings: list[str] = []
+    acting_as: Principal | None = None
 
     @property
     def principal(self) -> Principal | None:
         """The caller, or None if authentication is off."""
-        return None if self.guard is None else self.guard.principal
+        return self.acting_as or (None if self.guard is None else self.guard.principal)
 
     @property
     def client_name(self) -> str:

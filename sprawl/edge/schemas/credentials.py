@@ -1,29 +1,49 @@
 """The request and response bodies of ``/v1/tickets`` and ``/v1/whoami``."""
 
 from collections.abc import Sequence
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.common.api_types import Count, Time
-from sprawl.limits import SUBSCRIPTION_TOPICS_MAX, TOPIC_BYTES_MAX
+from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, SUBSCRIPTION_TOPICS_MAX, TOPIC_BYTES_MAX
 
 _Name = Annotated[str, Meta(max_length=TOPIC_BYTES_MAX)]
+_Id = Annotated[str, Meta(min_length=1, max_length=IDEMPOTENCY_KEY_BYTES_MAX)]
+
+
+class JobScope(Struct, forbid_unknown_fields=True):
+    """A job, as for its status. With `wait_for_publish`, it need not exist yet."""
+
+    id: _Id
+    topic: _Name | None = None
+    subscription: _Name | None = None
+    idempotency_key: _Id | None = None
+    wait_for_publish: bool | None = None
 
 
 class TicketRequest(Struct, forbid_unknown_fields=True):
-    """The scope of a ticket. `topics` is required, and must cover the topics of `subscription`."""
+    """The scope of a ticket: `topics`, which must cover the topics of `subscription`, or one `job`.
+
+    `ttl_s` is 60 by default and at most an hour. For a job, it is an hour by default and at most a week.
+    """
 
     topics: Annotated[list[_Name], Meta(max_length=SUBSCRIPTION_TOPICS_MAX)] | UnsetType = UNSET
     subscription: _Name = ""
-    ttl_s: Annotated[int, Meta(ge=1, le=3600)] = 60
+    job: JobScope | None = None
+    ttl_s: Annotated[int, Meta(ge=1, le=7 * 86_400)] | UnsetType = UNSET
 
 
 class IssuedTicket(TypedDict):
-    """A value for the `ticket` query parameter, which can open streams until `expires`."""
+    """A value for the `ticket` query parameter, which can open streams until `expires`.
+
+    For a job, `path` is the path and query of its output, with the ticket. That is empty if
+    authentication is off.
+    """
 
     ticket: str
     expires: Time
+    path: NotRequired[str]
 
 
 class Quotas(TypedDict):

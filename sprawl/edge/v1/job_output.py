@@ -8,10 +8,12 @@ from functools import partial
 from typing import Annotated, Any, Final
 
 import orjson
-from msgspec import Meta
+from msgspec import Meta, structs
 from starlette.responses import Response, StreamingResponse
 
 from sprawl.broker.operation_table.job_access import MessageTarget
+from sprawl.broker.operation_table.job_lookup import find_job_batch
+from sprawl.broker.operation_table.permissions import authorize
 from sprawl.broker.operation_table.promotion import LOOKUP_ERRORS
 from sprawl.broker.operations.requests.steps import ReadSteps, Timeline
 from sprawl.broker.search.cluster_search import complete_search
@@ -22,10 +24,13 @@ from sprawl.common.features import Feature, require_feature
 from sprawl.edge.request import event_source
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.derivation import endpoint
+from sprawl.edge.request.endpoint import TICKET
 from sprawl.edge.v1.job_status import OPEN_STATES, wait_for_end
 from sprawl.edge.v1.steps import PublisherKey, Subscription, Topic, find_own_job
 from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError
 from sprawl.limits import JOB_WAIT_S_MAX
+from sprawl.security import rights
+from sprawl.security.principal import TicketJob
 from sprawl.util.step_log import Entry
 
 _END_ID: Final = "end"
@@ -41,6 +46,7 @@ _WaitsForPublish = Annotated[bool, Query("Let an `EventSource` wait until the jo
 @endpoint(
     "GET /v1/messages/{id}:output",
     permission="follow",
+    parameters=(TICKET,),
     responses={200: str, 204: None},
     response_types=(event_source.MEDIA_TYPE,),
     errors=(
@@ -69,26 +75,58 @@ async def follow_output(
     if not (last_id.isascii() and last_id.isdigit() and len(last_id) < 16):
         detail = f"Last-Event-ID {last_id[:32]!r} is not the id of one of this stream's events"
         raise InvalidRequest(detail, code="invalid_header")
-    target = MessageTarget(job_id, topic, subscription, idempotency_key)
+    job = TicketJob(job_id, topic, subscription, idempotency_key, wait_for_publish)
+    if (principal := call.principal) is not None and principal.job is not None:
+        if job_id != principal.job.id:
+            raise rights.forbidden(principal, "follow another job with this ticket")
+        job, call = principal.job, structs.replace(call, acting_as=principal.issuer)
     try:
-        name, origin = await complete_search(partial(find_own_job, call, target))
+        name, origin = await _find_job(call, job)
     except NotFound as error:
         is_browser = event_source.follows_output(call.url_path, call.headers.raw)
-        if is_browser and is_unpublished(error, job_id, wait_for_publish):
+        if is_browser and _is_unpublished(error, job):
             return event_source.empty_stream()
         raise
     call.context.histories.check_capacity(call.client_name, 1)
-    target = MessageTarget(origin, None, name, target.idempotency_key or job_id)
+    target = MessageTarget(origin, None, name, job.idempotency_key or job_id)
     request = ReadSteps(name, origin, int(last_id), is_output=True)
     events = _events(call, target, request, wait_s or math.inf)
     return StreamingResponse(events, 200, event_source.HEADERS, event_source.MEDIA_TYPE)
 
 
-def is_unpublished(error: NotFound, job_id: str, wait_for_publish: bool | None) -> bool:
+async def resolve_ticket_job(call: Call, job: TicketJob) -> TicketJob:
+    """Check that the caller may see a job's output, and return what its ticket names.
+
+    That is the broker's id if the job exists, because a publisher's id can pass on to another job.
+    """
+    require_feature(call.view.cluster, Feature.STEPS, "a ticket for a job")
+    try:
+        _, origin = await _find_job(call, job)
+    except NotFound as error:
+        if _is_unpublished(error, job):
+            return job
+        raise
+    if await find_job_batch(call.execution(), _target_of(job)) is not None:
+        return job  # The right to see a final job comes from its job batch.
+    key = job.idempotency_key or job.id
+    return TicketJob(origin, None, job.subscription, None if key == origin else key)
+
+
+async def _find_job(call: Call, job: TicketJob) -> tuple[str, str]:
+    if call.principal is not None:
+        authorize(call.principal, "follow", {}, call.broker.delivery)
+    return await complete_search(partial(find_own_job, call, _target_of(job)))
+
+
+def _target_of(job: TicketJob) -> MessageTarget:
+    return MessageTarget(job.id, job.topic, job.subscription, job.idempotency_key)
+
+
+def _is_unpublished(error: NotFound, job: TicketJob) -> bool:
     """Return True if the caller expects a job that was not found to be published later."""
-    if wait_for_publish is None:
-        wait_for_publish = job_id.startswith(OUTBOX_ID_PREFIX)
-    return wait_for_publish and error.code in UNPUBLISHED_CODES
+    if (is_expected := job.wait_for_publish) is None:
+        is_expected = job.id.startswith(OUTBOX_ID_PREFIX)
+    return is_expected and error.code in UNPUBLISHED_CODES
 
 
 async def _events(

@@ -1,10 +1,12 @@
 //! Builds the head of a forwarded request and tracks it until its response is complete.
 
 use super::replica_selection::InFlightToken;
-use crate::edge::request::route::{FastRoute, NDJSON, is_media_type, route};
+use crate::edge::request::route::{FastRoute, NDJSON, is_job_output, is_media_type, route};
 use crate::http::response::{self, ErrorContext};
 use crate::http::{Head, Known, Method};
 use crate::problem::{Outcome, Problem};
+
+const EVENT_STREAM: &str = "text/event-stream";
 
 /// A forwarded request whose response is incomplete.
 #[derive(Debug)]
@@ -22,6 +24,8 @@ pub struct ForwardedRequest {
     pub is_publish: bool,
     /// Whether the body is NDJSON, where even a partial request may have stored messages.
     pub is_lines: bool,
+    /// Whether a browser's `EventSource` follows a job's output. It stops after an error status.
+    pub is_event_source: bool,
     /// Advice for the client when the outcome is unknown.
     pub advice: &'static str,
     /// Counts a follower read against its replica until the response begins.
@@ -41,6 +45,9 @@ impl ForwardedRequest {
             head_only: head.method == Method::Head,
             is_publish,
             is_lines: is_publish && is_media_type(head.get(Known::ContentType), NDJSON),
+            is_event_source: head.method == Method::Get
+                && is_job_output(head)
+                && is_media_type(head.get(Known::Accept), EVENT_STREAM),
             advice: if is_publish { "publish again with the same id" } else { "retry the same request" },
             in_flight: None,
         }
@@ -57,7 +64,13 @@ impl ForwardedRequest {
     ) {
         let context =
             ErrorContext { connection, outcome, head_only: self.head_only, ..ErrorContext::closing(date) };
-        if self.is_legacy {
+        if self.is_event_source && matches!(problem.code.status(), 429 | 500..) {
+            // The browser reconnects after an empty stream.
+            response::begin(out, 200, date, EVENT_STREAM, connection);
+            response::header(out, "Cache-Control", b"no-store");
+            let mark = response::begin_body(out);
+            response::end_body(out, mark);
+        } else if self.is_legacy {
             response::legacy_error(out, problem, &context);
         } else {
             response::problem(out, problem, &context);

@@ -57,6 +57,11 @@ pub(crate) fn is_pull(head: &Head<'_>) -> bool {
     strip_verb(head.path, "pull").is_some_and(|path| path.starts_with("/v1/subscriptions/"))
 }
 
+/// Returns true for the stream of a job's output.
+pub(crate) fn is_job_output(head: &Head<'_>) -> bool {
+    strip_verb(head.path, "output").is_some_and(|path| path.starts_with("/v1/messages/"))
+}
+
 /// Returns true for the long polls that have a body: a pull, and a wait for a reply.
 pub(crate) fn is_long_poll(head: &Head<'_>) -> bool {
     is_pull(head) || strip_verb(head.path, "receive").is_some_and(|path| path.ends_with("/replies"))

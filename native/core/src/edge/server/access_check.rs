@@ -8,7 +8,7 @@ use crate::access::{Denial, Grant};
 use crate::edge::auth_state::{Credential, Denied, Session, Verdict};
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
 use crate::edge::request::route::{
-    FastRoute, IMPORT, is_media_type, is_pull, is_transaction, reads_messages,
+    FastRoute, IMPORT, is_job_output, is_media_type, is_pull, is_transaction, reads_messages,
 };
 use crate::edge::request::slow_path::Request;
 use crate::edge::sqs::admission as sqs;
@@ -142,7 +142,8 @@ fn credential<'a>(head: &Head<'a>, fast_route: Option<&FastRoute<'_>>) -> (bool,
     if let Some(header) = head.get(Known::Authorization) {
         return (false, header);
     }
-    let takes_ticket = head.method == Method::Get && (fast_route.is_some() || is_pull(head));
+    let is_stream = || fast_route.is_some() || is_pull(head) || is_job_output(head);
+    let takes_ticket = head.method == Method::Get && is_stream();
     let ticket = head.query.split('&').find_map(|pair| pair.strip_prefix("ticket=")).filter(|_| takes_ticket);
     (ticket.is_some(), ticket.unwrap_or_default().as_bytes())
 }
