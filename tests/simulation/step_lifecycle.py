@@ -174,12 +174,12 @@ class _Run:
     def follow_output(self) -> None:
         self.read_events(self.pick_job())
 
-    def read_events(self, job: Job) -> None:
+    def read_events(self, job: Job, seconds: float = 0.2) -> None:
         """Connect like a browser that has lost its connection, and read for a moment."""
         node, headers = self.pick(self.deployment.running), {"Last-Event-ID": job.last_event_id}
         path = f"/v1/messages/{job.id}:output"
         with closing(_send(node, "GET", path, headers=headers)) as connection:
-            time.sleep(0.2)
+            time.sleep(seconds)
             while connection.is_readable and (data := connection.recv(1 << 30)):
                 job.apply_events(data.decode())
 
@@ -225,11 +225,11 @@ class _Run:
             self.call("GET", f"/v1/messages/{job.id}:timeline?values=true")["entries"]
         )
 
-        def has_all_output() -> bool:
-            self.read_events(job)
-            return job.has_all_output
-
-        until(has_all_output, lambda: f"the output of {job} is {job.output}", timeout_s=20)
+        # A lookup is slow after a restore from the bucket, and during an election.
+        for seconds in (0.2, 1, 2, 5, 10):
+            if not job.has_all_output:
+                self.read_events(job, seconds)
+        assert job.has_all_output, f"the output of {job} is {job.output}"
         job.is_complete = True
 
     def settle(self, attempt: Attempt, verb: str, **fields: object) -> None:

@@ -1,4 +1,4 @@
-"""What the broker has confirmed for jobs with steps, and the handler that runs them. No I/O.
+"""A model of the confirmed steps of jobs, and the handler that runs them. No I/O.
 
 Each value names the attempt that has written it, so a stale or a repeated write is recognized.
 """

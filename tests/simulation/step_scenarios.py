@@ -29,10 +29,12 @@ _NO_DISK: Final = _SMALL_MEMORY | {"SPRAWL_STORAGE_DISK_ENABLED": "false"}
 
 
 class _Queue:
-    """A queue on one node. A job is the message of a pull."""
+    """A queue with a history. A job is the message of a pull."""
 
-    def __init__(self, nodes: SimulatedNodes, settings: dict[str, str] | None = None) -> None:
-        self.deployment: Final = Deployment(nodes, 1, None, 0, settings=settings)
+    def __init__(
+        self, nodes: SimulatedNodes, settings: dict[str, str] | None = None, count: int = 1
+    ) -> None:
+        self.deployment: Final = Deployment(nodes, count, None, 0, settings=settings)
         self.node: Final = self.deployment.nodes[0]
         self.call: Final = self.deployment.call
         self._random: Final = Random(0)
@@ -179,6 +181,18 @@ def large_step_log_is_moved(nodes: SimulatedNodes, _: Path) -> None:
     assert queue.replay(job) == names
 
 
+def largest_step_log_reaches_every_node(nodes: SimulatedNodes, _: Path) -> None:
+    """Steps at their size limit are replayed through any node, also after the cleaner has moved them."""
+    queue, names = _Queue(nodes, count=3), list(map(str, range(32)))
+    job = queue.start(*names, size=MIB - KIB)
+    queue.deployment.sprawlctl("tier", "compact", "-n", queue.node.url)
+    queue.empty_cache()
+    body = {"jobs": [{"ack_id": job["ack_id"], "after": 0}]}
+    for node in queue.deployment.nodes:
+        (found,) = queue.call("POST", f"{_WORK}:steps", body, node=node)["results"]
+        assert _step_names(found) == names
+
+
 def unreadable_steps_do_not_run_again(nodes: SimulatedNodes, _: Path) -> None:
     """A read error fails the request, and a lost record fails only its own job."""
     queue = _Queue(nodes)
@@ -243,6 +257,7 @@ STEP_SCENARIOS: Final = {
             steps_expire_after_a_week,
             job_is_repeated_while_its_steps_expire,
             large_step_log_is_moved,
+            largest_step_log_reaches_every_node,
             unreadable_steps_do_not_run_again,
             steps_drain_a_full_disk,
         )

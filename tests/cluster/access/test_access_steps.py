@@ -1,4 +1,4 @@
-"""Who may signal a job, see its steps and output, and cancel its children, and whose quota they use."""
+"""The access rules and the quota of steps, signals, output and child jobs."""
 
 import secrets
 import uuid

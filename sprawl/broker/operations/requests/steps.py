@@ -7,7 +7,7 @@ from sprawl.util.step_log import Entry, Kind, Wait
 
 
 class StepRequest(Struct, gc=False):
-    """What one attempt asks for. ``writes`` has the kind, name, value and reference of each entry."""
+    """The request of one attempt. ``writes`` has the kind, name, value and reference of each entry."""
 
     ack_id: str
     attempt_id: str
