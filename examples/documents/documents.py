@@ -1,44 +1,27 @@
-"""Count the words of documents, page by page, for several tenants."""
+"""Count the words of documents, page by page, and publish each one after an approval."""
 
 import argparse
+import json
 import sqlite3
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from functools import partial
-from typing import Any
+from itertools import batched
+from pathlib import Path
 
 from sprawl import outbox
-from sprawl.client import LeasedMessage
-from sprawl.client.sync import Client, Job
+from sprawl.tasks import App, current_job
 
-DATABASE = "documents.db"
+app = App("documents")
+
 LINES_PER_PAGE = 50
-QUIET_S = 3
-MAX_DELAY_S = 60
-# None restores the subscription's limit.
-PLANS: dict[str, dict[str, Any]] = {
-    "free": {"max_in_flight": None, "paused": False},
-    "business": {"max_in_flight": 8, "paused": False},
-    "suspended": {"paused": True},
-}
 SCHEMA = """
 PRAGMA journal_mode = WAL;
 CREATE TABLE IF NOT EXISTS documents (
-    id integer PRIMARY KEY,
-    tenant text NOT NULL,
-    name text NOT NULL,
+    name text PRIMARY KEY,
     revision integer NOT NULL DEFAULT 1,
     body text NOT NULL,
-    words integer,
-    UNIQUE (tenant, name)
-);
-CREATE TABLE IF NOT EXISTS pages (
-    document integer,
-    revision integer,
-    number integer,
-    words integer NOT NULL,
-    PRIMARY KEY (document, revision, number)
+    state text NOT NULL DEFAULT 'pending'
 );
 """
 
@@ -46,145 +29,89 @@ CREATE TABLE IF NOT EXISTS pages (
 @contextmanager
 def transaction() -> Iterator[sqlite3.Connection]:
     """Open a connection, and commit unless the block raises."""
-    with closing(sqlite3.connect(DATABASE, timeout=30)) as connection, connection:
+    with closing(sqlite3.connect("documents.db", timeout=30)) as connection, connection:
         yield connection
 
 
-def initialize(client: Client) -> None:
-    """Create the tables and the subscriptions, unless they exist."""
-    with transaction() as connection:
-        connection.executescript(SCHEMA)
-        outbox.create_table(connection)
-    subscriptions = client.subscriptions()
-    subscriptions.put("documents", topics=["split", "assemble"])
-    subscriptions.put("pages", topics=["pages"], max_in_flight_per_key=2)
-
-
-def save(connection: sqlite3.Connection, tenant: str, name: str, body: str) -> int:
-    """Store a revision and its job in the caller's transaction, and return its number."""
-    document, revision = connection.execute(
-        """INSERT INTO documents (tenant, name, body) VALUES (?, ?, ?)
-        ON CONFLICT DO UPDATE SET body = excluded.body, revision = revision + 1, words = NULL
-        RETURNING id, revision""",
-        (tenant, name, body),
-    ).fetchone()
-    # The document is split once its edits have paused.
-    outbox.add(
-        connection,
-        "split",
-        json={"document": document},
-        idempotency_key=f"split-{document}",
-        on_duplicate="replace",
-        delay_s=QUIET_S,
-        max_delay_s=MAX_DELAY_S,
+def save(connection: sqlite3.Connection, name: str, body: str) -> None:
+    """Store a revision and its job in the caller's transaction. ``name`` is ``TENANT/TITLE``."""
+    connection.execute(
+        """INSERT INTO documents (name, body) VALUES (?, ?) ON CONFLICT
+        DO UPDATE SET body = excluded.body, revision = revision + 1, state = 'pending'""",
+        (name, body),
     )
-    return int(revision)
-
-
-def split(client: Client, document: int) -> None:
-    """Submit a job batch for the current revision. A retry submits the same one."""
-    with transaction() as connection:
-        tenant, revision, body = connection.execute(
-            "SELECT tenant, revision, body FROM documents WHERE id = ?", (document,)
-        ).fetchone()
-    version = {"document": document, "revision": revision}
-    lines = body.splitlines()
-    starts = range(0, len(lines), LINES_PER_PAGE)
-    texts = ["\n".join(lines[start : start + LINES_PER_PAGE]) for start in starts]
-    client.submit_batch(
-        f"document-{document}-revision-{revision}",
-        subscription="pages",
-        jobs=[
-            Job("pages", json=version | {"number": number, "text": text}, key=tenant)
-            for number, text in enumerate(texts, 1)
-        ],
-        then=Job("assemble", json=version),
+    # The job starts once the edits have paused, and replaces one that waits for an approval.
+    tenant = name.partition("/")[0]
+    process.options(id=name, key=tenant, debounce_s=3, max_delay_s=60, using=connection).enqueue(
+        name
     )
 
 
-def count_page(document: int, revision: int, number: int, text: str) -> None:
-    """Store a page's count. A repeated delivery overwrites the same row."""
-    words = len(text.split())  # A real service would run OCR or a translation here.
+def read_pages(name: str) -> tuple[int, list[str]]:
+    """Return a document's current revision, and its pages."""
     with transaction() as connection:
-        connection.execute(
-            "INSERT OR REPLACE INTO pages VALUES (?, ?, ?, ?)", (document, revision, number, words)
-        )
+        query = "SELECT revision, body FROM documents WHERE name = ?"
+        revision, body = connection.execute(query, (name,)).fetchone()
+    return revision, list(map("\n".join, batched(body.splitlines(), LINES_PER_PAGE, strict=False)))
 
 
-def assemble(document: int, revision: int) -> None:
-    """Store the total, unless the document has changed since, and delete older pages."""
+def set_state(name: str, revision: int, state: str) -> None:
+    """Store a revision's state, unless the document has changed since."""
     with transaction() as connection:
-        version = {"document": document, "revision": revision}
-        connection.execute(
-            """UPDATE documents SET words = (
-                SELECT coalesce(sum(words), 0) FROM pages
-                WHERE document = :document AND revision = :revision
-            ) WHERE id = :document AND revision = :revision""",
-            version,
-        )
-        connection.execute(
-            "DELETE FROM pages WHERE document = :document AND revision < :revision", version
-        )
+        query = "UPDATE documents SET state = ? WHERE name = ? AND revision = ?"
+        connection.execute(query, (state, name, revision))
+    current_job().write(f"revision {revision}: {state}")
 
 
-def work(client: Client) -> None:
-    """Run the jobs of both subscriptions until SIGTERM or Ctrl-C."""
-    handlers: dict[str, Callable[..., None]] = {
-        "split": partial(split, client),
-        "pages": count_page,
-        "assemble": assemble,
-    }
+@app.task
+def count_words(page: str) -> int:
+    """Process one page. A real service would run OCR or a translation here."""
+    return len(page.split())
 
-    def handle(job: LeasedMessage) -> None:
-        handlers[job.topic](**job.json())
 
-    client.worker(["documents", "pages"], handle, concurrency=8).run()
+@app.task
+def process(name: str) -> None:
+    """Count the words of a document, wait up to a week for a reviewer, and publish it."""
+    job = current_job().blocking
+    revision, pages = job.step("read", read_pages, name)
+    words = sum(job.gather("count", map(count_words.call, pages)))
+    job.step("report", set_state, name, revision, f"{words} words, in review")
+    reviewer = job.wait_for("approved", str, timeout_s=7 * 86_400)
+    job.step("publish", set_state, name, revision, f"{words} words, approved by {reviewer}")
 
 
 def list_documents() -> list[str]:
-    """Return a line for each document, with its word count once that is known."""
+    """Return a line for each document."""
     with transaction() as connection:
-        rows = connection.execute("SELECT tenant, name, revision, words FROM documents ORDER BY id")
-        return [
-            f"{tenant}/{name} revision {revision}: "
-            + ("pending" if words is None else f"{words} words")
-            for tenant, name, revision, words in rows
-        ]
+        query = "SELECT name || ' revision ' || revision || ': ' || state FROM documents ORDER BY 1"
+        return [line for (line,) in connection.execute(query)]
 
 
 def main() -> None:
     """Run the command that the arguments name."""
     parser = argparse.ArgumentParser(description=__doc__)
-    commands = parser.add_subparsers(dest="command", required=True)
-    commands.add_parser("init", help="create the tables and the subscriptions")
-    commands.add_parser("work", help="run a worker")
-    commands.add_parser("list", help="show the documents and their word counts")
-    saving = commands.add_parser("save", help="store a document from standard input")
-    saving.add_argument("tenant")
-    saving.add_argument("name")
-    planning = commands.add_parser("plan", help="change a tenant's plan")
-    planning.add_argument("tenant")
-    planning.add_argument("plan", choices=PLANS)
+    parser.add_argument("command", choices=["init", "list", "save", "page", "approve"])
+    parser.add_argument("words", nargs="*", help="TENANT/TITLE, and for approve the reviewer")
     arguments = parser.parse_args()
-
-    match arguments.command:
-        case "save":
+    match arguments.command, *arguments.words:
+        case ["init"]:
+            with transaction() as connection:
+                connection.executescript(SCHEMA)
+                outbox.create_table(connection)
+        case ["list"]:
+            print(*list_documents(), sep="\n")
+        case ["save", name]:
             body = sys.stdin.read()
             with transaction() as connection:
-                revision = save(connection, arguments.tenant, arguments.name, body)
-            print(f"saved revision {revision}")
-        case "list":
-            for line in list_documents():
-                print(line)
-        case "init":
-            with Client.from_env() as client:
-                initialize(client)
-        case "plan":
-            with Client.from_env() as client:
-                client.subscriptions().set_key("pages", arguments.tenant, **PLANS[arguments.plan])
-        case "work":
-            with Client.from_env() as client:
-                work(client)
+                save(connection, name, body)
+        case ["page", name]:
+            page = Path(__file__).with_name("page.html").read_text()
+            print(page.replace('"URL"', json.dumps(process.job(name).output_url())))
+        case ["approve", name, reviewer]:
+            with transaction() as connection:
+                process.job(name).signal("approved", reviewer, using=connection)
+        case _:
+            parser.error("the command has the wrong number of arguments")
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypedDict
 from sprawl import outbox
 from sprawl.client._values import TextLike
 from sprawl.client.cancellation import Cancellation
+from sprawl.client.durations import WholeSeconds
 from sprawl.client.encryption import Encryption
 from sprawl.client.job_ids import TASK_HEADER
 from sprawl.client.job_status import JobStatus
@@ -47,6 +48,17 @@ class _Scope(TypedDict, total=False):
     subscription: str
 
 
+class Signal(NamedTuple):
+    """A signal for a job. ``using`` is the connection whose outbox gets it, if any."""
+
+    queue: str
+    job: JobRef
+    name: str
+    value: object
+    id: TextLike | None
+    using: object
+
+
 class Broker(Protocol):
     """A cluster, or its replacement in a test. A ``queue`` has the form ``APP.QUEUE``."""
 
@@ -76,10 +88,16 @@ class Broker(Protocol):
     async def cancel(self, queue: str, job: JobRef) -> Cancellation:
         """Cancel a job."""
 
-    async def signal(
-        self, queue: str, job: JobRef, name: str, value: object, signal_id: TextLike | None
-    ) -> None:
-        """Send a signal to a job."""
+    async def signal(self, signal: Signal) -> None:
+        """Send a signal, or add it to the outbox."""
+
+    def add_signal(self, signal: Signal) -> None:
+        """Add a signal to the outbox, from the calling thread."""
+
+    async def output_url(
+        self, queue: str, job: JobRef, ttl_s: WholeSeconds, *, in_outbox: bool
+    ) -> str:
+        """Return the URL of a job's output, for a browser."""
 
     async def timeline(self, queue: str, job: JobRef) -> list[TimelineEntry]:
         """Return a job's steps, waits and signals, with their values."""
@@ -155,12 +173,31 @@ class ClientBroker:
         """Cancel a job."""
         return await self.async_client.cancel(job, **await self._declare_once(queue))
 
-    async def signal(
-        self, queue: str, job: JobRef, name: str, value: object, signal_id: TextLike | None
-    ) -> None:
-        """Send a signal to a job."""
+    async def signal(self, signal: Signal) -> None:
+        """Send a signal, or add it to the outbox."""
+        queue, job, name, value, signal_id, using = signal
+        if using is not None:
+            await outbox.signal_async(using, job, name, value, **self._outbox_options(signal))
+        else:
+            scope = await self._declare_once(queue)
+            await self.async_client.signal(job, name, value, id=signal_id, **scope)
+
+    def add_signal(self, signal: Signal) -> None:
+        """Add a signal to the outbox."""
+        _, job, name, value, _, using = signal
+        outbox.signal(using, job, name, value, **self._outbox_options(signal))
+
+    def _outbox_options(self, signal: Signal) -> outbox.SignalOptions:
+        return {"id": signal.id, "topic": signal.queue, "encryption": self._encryption}
+
+    async def output_url(
+        self, queue: str, job: JobRef, ttl_s: WholeSeconds, *, in_outbox: bool
+    ) -> str:
+        """Return the URL of a job's output, with a ticket."""
         scope = await self._declare_once(queue)
-        await self.async_client.signal(job, name, value, id=signal_id, **scope)
+        return await self.async_client.output_url(
+            job, ttl_s=ttl_s, wait_for_publish=in_outbox or None, **scope
+        )
 
     async def timeline(self, queue: str, job: JobRef) -> list[TimelineEntry]:
         """Return a job's entries."""

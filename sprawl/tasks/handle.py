@@ -7,13 +7,13 @@ from typing import Final, cast
 from sprawl.client import bounds
 from sprawl.client._values import TextLike
 from sprawl.client.cancellation import Cancellation
-from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
 from sprawl.client.job_status import JobStatus
 from sprawl.client.job_steps import OutputEvent
 from sprawl.client.job_timeline import TimelineEntry
 from sprawl.errors import Conflict, Expired, NotFound, invalid_parameter
-from sprawl.tasks.broker import Broker, JobRef
+from sprawl.tasks.broker import Broker, JobRef, Signal
 from sprawl.tasks.signature import encode_losslessly
 
 
@@ -93,19 +93,30 @@ class JobHandle[R]:
         """Cancel the job. See ``cancel``."""
         return await self._broker.cancel(await self._find_queue(), self._ref)
 
-    def signal(self, name: str, value: object = None, *, id: TextLike | None = None) -> None:  # noqa: A002
+    def signal(
+        self,
+        name: str,
+        value: object = None,
+        *,
+        id: TextLike | None = None,  # noqa: A002
+        using: object = None,
+    ) -> None:
         """Send a signal, which the job receives with ``wait_for``, now or later.
 
         Args:
             name: The name that the job waits for.
             value: A value that can be encoded like an argument.
             id: The job receives one signal with this id, however often it is sent.
+            using: A database connection. The signal is added to its transaction through the outbox.
 
         Raises:
             Conflict: The job has finished.
-            NotFound: The job does not exist, or is still in the outbox.
+            NotFound: The job does not exist, or is still in the outbox and ``using`` is not given.
         """
-        self._broker.call(self.signal_async(name, value, id=id))
+        if using is None:
+            return self._broker.call(self.signal_async(name, value, id=id))
+        signal = Signal(self._only_queue(), self._ref, name, encode_losslessly(value), id, using)
+        return self._broker.add_signal(signal)
 
     async def signal_async(
         self,
@@ -113,10 +124,13 @@ class JobHandle[R]:
         value: object = None,
         *,
         id: TextLike | None = None,  # noqa: A002
+        using: object = None,
     ) -> None:
         """Send a signal. See ``signal``."""
-        encoded = encode_losslessly(value)
-        await self._broker.signal(await self._find_queue(), self._ref, name, encoded, id)
+        queue = await self._find_queue() if using is None else self._only_queue()
+        await self._broker.signal(
+            Signal(queue, self._ref, name, encode_losslessly(value), id, using)
+        )
 
     def timeline(self) -> list[TimelineEntry]:
         """Return the job's steps, waits and signals with their values, oldest first."""
@@ -150,6 +164,27 @@ class JobHandle[R]:
         ) as found:
             async for event in found:
                 yield event
+
+    def output_url(self, ttl_s: WholeSeconds = 3600) -> str:
+        """Return a URL with which a browser's ``EventSource`` follows this job's output, and no more.
+
+        Args:
+            ttl_s: Time for which the URL can connect and reconnect, at most a week.
+        """
+        return self._broker.call(self.output_url_async(ttl_s))
+
+    async def output_url_async(self, ttl_s: WholeSeconds = 3600) -> str:
+        """Return a URL for a browser. See ``output_url``."""
+        queue = await self._find_queue()
+        return await self._broker.output_url(queue, self._ref, ttl_s, in_outbox=self._in_outbox)
+
+    def _only_queue(self) -> str:
+        """Return the job's queue without a request, because a transaction must not wait for a node."""
+        if len(self._queues) > 1:
+            raise invalid_parameter(
+                f"a signal with using needs the queue of job {self.id}; name it"
+            )
+        return self._queues[0]
 
     async def _fetch_result(self, timeout_s: Seconds) -> object:
         if not (seconds := to_seconds(timeout_s)) > 0:

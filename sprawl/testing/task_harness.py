@@ -16,10 +16,9 @@ import msgspec
 
 from sprawl.client._logging import get_logger
 from sprawl.client._threads import running_loop
-from sprawl.client._values import TextLike
 from sprawl.client.caller import Caller
 from sprawl.client.cancellation import Cancellation, SubscriptionCancellation
-from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
 from sprawl.client.job_runner import JobRunner, timeout_error
 from sprawl.client.job_status import JobStatus, result_of
@@ -32,7 +31,7 @@ from sprawl.client.tracing import Tracing
 from sprawl.client.validation import to_bytes
 from sprawl.errors import HandlerFailed, Timeout
 from sprawl.tasks import App
-from sprawl.tasks.broker import JobRef, StoredCall
+from sprawl.tasks.broker import JobRef, Signal, StoredCall
 from sprawl.tasks.execution import SUSPENDED, Attempt, Postponed, Rejected, prepare_attempt
 from sprawl.tasks.submission import Submission
 from sprawl.testing.jobs import AsyncFakeJob, make_async_job
@@ -183,10 +182,19 @@ class _MemoryBroker:
             stopping=is_running,
         )
 
-    async def signal(
-        self, queue: str, job: JobRef, name: str, value: object, signal_id: TextLike | None
-    ) -> None:
-        self._steps.signal(self.store.find(queue, job), name, value, signal_id)
+    async def signal(self, signal: Signal) -> None:
+        self.add_signal(signal)
+
+    def add_signal(self, signal: Signal) -> None:
+        job = self.store.find(signal.queue, signal.job)
+        self._steps.signal(job, signal.name, signal.value, signal.id)
+
+    async def output_url(
+        self, queue: str, job: JobRef, ttl_s: WholeSeconds, *, in_outbox: bool
+    ) -> str:
+        """Return a URL that no node serves, so that a test can run the code that asks for one."""
+        del ttl_s, in_outbox
+        return f"http://harness.invalid/v1/messages/{self.store.find(queue, job).receipt.id}:output"
 
     async def timeline(self, queue: str, job: JobRef) -> list[TimelineEntry]:
         return self._steps.timeline(self.store.find(queue, job))

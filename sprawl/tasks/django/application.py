@@ -154,6 +154,8 @@ class DjangoApp(App):
             path, call = outcome.task, outcome.invocation
         elif stored is not None:
             path, call = stored.task, _decode_invocation(stored.payload)
+        elif status.task is not None:
+            path, call = status.task, Invocation()
         else:
             raise TaskResultDoesNotExist(
                 f"job {job_id} is {status.state}, but its message was removed or may not be read"

@@ -122,13 +122,12 @@ class Results(unittest.TestCase):
         assert "SIGSEGV" in error.traceback
 
     def test_running_task_is_cancelled(self):
-        # A waiting job keeps the queue from removing the message of the next one.
-        tasks.echo.using(run_after=timezone.now() + timedelta(hours=1)).enqueue()
-        result = tasks.wait.enqueue()
+        result = tasks.wait.using(queue_name="urgent").enqueue()
         until(Path(f"{result.id}.signals").exists)
         result.refresh()
         assert (result.status, result.attempts, result.finished_at) == ("RUNNING", 1, None)
         app.job(result.id).cancel()
+        wait_for_removal(result)
         until(lambda: result.refresh() or result.finished_at)
         assert (result.status, result.attempts) == ("FAILED", 1)
         assert "cancelled" in result.errors[0].traceback
