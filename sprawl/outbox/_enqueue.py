@@ -1,9 +1,10 @@
 """Validate a job and insert its row, in the application's process."""
 
 import re
+import time
 import uuid
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import datetime
 from typing import Final, TypedDict, Unpack, get_args
 
 import msgspec
@@ -33,6 +34,7 @@ from sprawl.outbox._row import (
     SIGNAL_TOPIC,
     Options,
     check_topic_name,
+    encode_due_time,
     encode_headers,
     escape_text,
 )
@@ -41,6 +43,8 @@ from sprawl.util.decoding import prepared
 
 _TRACING: Final = Tracing(None, None)
 _JOB_BATCH_ID: Final = re.compile(rf"[A-Za-z0-9_.-]{{1,{JOB_BATCH_ID_BYTES_MAX}}}")
+# The outline of the times that a node accepts: a date, or a time with a zone.
+_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d([Tt ]\d\d:\d\d[\d:.,]*[ Zz+U-][ -~]*)?", re.ASCII)
 _REQUEST_OPTIONS: Final = (
     "durability", "partition", "if_match", "tombstone", "use_reserve", "on_duplicate", "continues",
 )  # fmt: skip
@@ -286,16 +290,32 @@ def _encode_job_batch(
             f"job batch id {batch_id[:64]!r} must be 1 to {JOB_BATCH_ID_BYTES_MAX} letters, digits, "
             '"_", "-" and "."'
         )
+    if not isinstance(batch.subscription, str):
+        raise TypeError(f"subscription must be str, not {type(batch.subscription).__name__}")
+    payload = encode_submission(MessageEncoder(encryption), _TRACING, batch)
+    _check_job_batch(batch)
+    return dict.fromkeys(("key", "content_type", "ttl_s", "due_at")) | {
+        "job_id": batch_id,
+        "topic": f"{JOB_BATCH_TOPIC_PREFIX}{plain_text(batch.subscription)}",
+        "payload": payload,
+        "headers": encode_headers({}, Options(job_batch=True)),
+    }
+
+
+def _check_job_batch(batch: JobBatch) -> None:
+    """Check what the client leaves to a node, whose error would come after the commit."""
     if batch.on_failure not in get_args(OnFailure):
         raise invalid_parameter(
             f'on_failure must be "hold", "continue" or "cancel", not {batch.on_failure!r}'
         )
-    return dict.fromkeys(("key", "content_type", "ttl_s", "due_at")) | {
-        "job_id": batch_id,
-        "topic": escape_text(f"{JOB_BATCH_TOPIC_PREFIX}{plain_text(batch.subscription)}"),
-        "payload": encode_submission(MessageEncoder(encryption), _TRACING, batch),
-        "headers": encode_headers({}, Options(job_batch=True)),
-    }
+    if batch.subscription is not None:
+        check_topic_name(plain_text(batch.subscription), "subscription")
+    for member in (*batch.jobs, batch.then):
+        if isinstance(member, JobBatch):
+            _check_job_batch(member)
+        elif member is not None:
+            check_topic_name(topic_name(member.topic))
+            _due_time(None, member.at)
 
 
 def _encode_job(
@@ -361,7 +381,7 @@ def _due_time(delay_s: Seconds | None, at: datetime | str | None) -> str | None:
     if not headers:
         return None
     if delay_s is not None:
-        return _due_time(None, datetime.now(UTC) + timedelta(seconds=to_seconds(delay_s)))
-    if escape_text(text := str(headers[DELAY_HEADER]).partition("=")[2]) != text:
-        raise invalid_parameter(f"at must be an RFC 3339 time, not {text[:64]!r}")
+        return encode_due_time(time.time() + to_seconds(delay_s))
+    if not _TIME.fullmatch(text := str(headers[DELAY_HEADER]).partition("=")[2]):
+        raise invalid_parameter(f"at must be an RFC 3339 time with a zone, not {text[:64]!r}")
     return text

@@ -9,13 +9,16 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from functools import cache, partial
 from itertools import groupby
 from typing import Final
 
+from msgspec import structs
+
 from sprawl.client.topics import TopicDetails
 from sprawl.errors import NotAllowed, SprawlError, Timeout
-from sprawl.outbox._row import SIGNAL_TOPIC, Attempt, Row
+from sprawl.outbox._row import SIGNAL_TOPIC, Attempt, Row, encode_due_time
 from sprawl.outbox._sender import (
     Sender,
     choose_partition,
@@ -29,6 +32,8 @@ from sprawl.outbox._table import NEVER_S, Failure, Table
 _REJECTED_RETRY_S: Final = 60
 # A relay that was frozen for longer may have lost its lock, so it reads the table again.
 _PLAN_AGE_S_MAX: Final = 15
+# Long enough for the rest of a round, and for the start of the next one.
+_REPLACED_DELAY_S: Final = 15
 
 
 class Round:
@@ -115,7 +120,7 @@ class Round:
         if forgotten:
             return  # A search can take long, so the next round sends the topic's rows.
         plan = cache(partial(plan_attempt, topic, now_s=self._now_s))
-        for row in due:
+        for row in _postpone_replaced(due, self._now_s + _REPLACED_DELAY_S):
             if (attempt := row.attempt) is None:
                 attempt = self._new_attempts[row.id] = plan(choose_partition(row, topic))
             self._queues[name, attempt.partition].append(row)
@@ -207,6 +212,35 @@ class Round:
             raise
         self.published.extend(row.id for row in rows)
         return None
+
+
+def _postpone_replaced(rows: Sequence[Row], until_s: float) -> list[Row]:
+    """Keep a job whose delay has passed in the table from running just before its replacement.
+
+    It is still published, because the node may reject the replacement or find it to be a repeat.
+    """
+    first_rows: dict[tuple[str, str | None], Row] = {}
+    for row in rows:
+        if row.options.on_duplicate == "replace":
+            first_rows.setdefault((row.job_id, row.options.request_id), row)
+    last_ids = {row.job_id: row.id for row in first_rows.values()}
+    # A node recognizes a repeat of any other row by its content, which includes the due time.
+    replaced = {row.id for row in first_rows.values() if row.id < last_ids[row.job_id]}
+    return [
+        structs.replace(row, due_at=encode_due_time(until_s))
+        if row.id in replaced and _is_due_before(row, until_s)
+        else row
+        for row in rows
+    ]
+
+
+def _is_due_before(row: Row, time_s: float) -> bool:
+    """Return False for a row without a delay, and for a time that only a node can parse."""
+    try:
+        due = datetime.fromisoformat(row.due_at or "")
+    except ValueError:
+        return False
+    return due.replace(tzinfo=due.tzinfo or UTC).timestamp() < time_s
 
 
 def _request_kind(row: Row) -> object:

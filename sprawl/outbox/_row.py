@@ -9,6 +9,7 @@ All text that the outbox writes is ASCII, which every encoding of a database can
 
 import json
 from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
@@ -122,6 +123,12 @@ def encode_headers(headers: Mapping[str, bytes], options: Options) -> str | None
     return json.dumps(column, separators=(",", ":")) if column else None
 
 
+def encode_due_time(time_s: float) -> str:
+    """Return a value of the ``due_at`` column, in the form in which a node shows that time."""
+    text = datetime.fromtimestamp(time_s, UTC).isoformat(timespec="milliseconds")
+    return text.replace("+00:00", "Z")
+
+
 def escape_text(text: str) -> str:
     """Return printable ASCII, with escape sequences for other characters."""
     return text if text.isascii() and text.isprintable() else text.encode("unicode_escape").decode()
@@ -132,11 +139,11 @@ def is_topic_name(name: str) -> bool:
     return len(name) <= TOPIC_BYTES_MAX and TOPIC_NAME_REGEX.fullmatch(name) is not None
 
 
-def check_topic_name(name: str) -> None:
-    """Raise ``InvalidRequest`` unless a topic can have this name."""
+def check_topic_name(name: str, noun: str = "topic") -> None:
+    """Raise ``InvalidRequest`` unless a topic can have this name. Subscriptions have that syntax too."""
     if not is_topic_name(name):
         raise InvalidRequest(
-            f"topic name {name[:64]!r} must be tokens of A-Z a-z 0-9 _ ~ - joined by dots, "
+            f"{noun} name {name[:64]!r} must be tokens of A-Z a-z 0-9 _ ~ - joined by dots, "
             f"of at most {TOPIC_BYTES_MAX} bytes in all",
-            code="invalid_topic",
+            code="invalid_topic" if noun == "topic" else "invalid_parameter",
         )

@@ -5,6 +5,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
+from msgspec import Struct, structs
+
 from sprawl.client.caller import Caller
 from sprawl.client.codec import encode_batch, headers_of
 from sprawl.client.delay import with_delay
@@ -20,7 +22,7 @@ from sprawl.client.routing import partition_of
 from sprawl.client.topics import TopicDetails
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import to_bytes
-from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, SprawlError
+from sprawl.errors import Conflict, Expired, InvalidRequest, NotAllowed, NotFound, SprawlError
 from sprawl.outbox._row import REQUEST_ID_HEADER, Attempt, Row, check_topic_name, is_topic_name
 
 # A node recognizes a resend for this long, whatever the topic's window is.
@@ -35,6 +37,10 @@ class Search(NamedTuple):
 
     found: set[int]
     last_missing_offset: int
+
+
+class _StoredJob(Struct):
+    at: str | None = None
 
 
 def choose_partition(row: Row, topic: TopicDetails | None) -> int:
@@ -80,6 +86,8 @@ def is_rejection(error: SprawlError, row: Row) -> bool:
     is_final = not error.retryable and error.outcome == "none"
     if row.options.job_batch and error.status == 403:
         return is_final  # Its subscription's other job batches may have other topics.
+    if error.code == "durability_unavailable":
+        return is_final and row.options.durability is not None
     return is_final and error.status in (400, 409, 412, 413) and error.code != "mirror_read_only"
 
 
@@ -122,6 +130,27 @@ class Sender:
         ``age_s`` is the time since an earlier attempt. A resend also matches a job that has been
         cancelled, whose id is otherwise free again.
         """
+        try:
+            await self._publish(rows, partition, age_s)
+        except Conflict as error:
+            # A node compares the due times too, and two calls with one `delay_s` have different ones.
+            row, *others = rows
+            is_kept = row.options.on_duplicate == "keep"
+            if error.code != "idempotency_conflict" or others or not (row.due_at and is_kept):
+                raise
+            if (due_at := await self._find_due_time(row)) in (None, row.due_at):
+                raise
+            await self._publish([structs.replace(row, due_at=due_at)], partition, age_s)
+
+    async def _find_due_time(self, row: Row) -> str | None:
+        """Return the due time of the job that has a row's id, if the relay can read that job."""
+        target = f"/v1/messages/{quote(row.job_id, safe='')}?topic={quote(row.topic)}"
+        try:
+            return (await self._caller.call_json("GET", target, None, _StoredJob)).at
+        except Conflict, Expired, InvalidRequest, NotAllowed, NotFound:
+            return None
+
+    async def _publish(self, rows: Sequence[Row], partition: int, age_s: float | None) -> None:
         first = rows[0]
         if (options := first.options).job_batch:
             await send_submission(self._caller, first.job_id, first.payload)

@@ -13,6 +13,7 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import Session
 
 from sprawl import outbox
+from sprawl.client import Job, JobBatch
 from sprawl.errors import InvalidRequest, TooLarge
 from tests.outbox.application import payloads
 from tests.support.polling import until
@@ -139,6 +140,8 @@ def test_the_relay_fails_no_deferred_transaction(app, client, topic, pause_s, mo
         ({"delay_s": -1}, InvalidRequest, "delay_s"),
         ({"at": datetime(2030, 1, 1)}, InvalidRequest, "time zone"),  # noqa: DTZ001
         ({"at": "é"}, InvalidRequest, "RFC 3339"),
+        ({"at": "tomorrow"}, InvalidRequest, "RFC 3339"),
+        ({"at": "2030-01-31 09:00:00"}, InvalidRequest, "with a zone"),
         ({"durability": "fast"}, InvalidRequest, "durability"),
         ({"partition": -1}, InvalidRequest, "partition"),
         ({"tombstone": True}, TypeError, "no data"),
@@ -163,6 +166,11 @@ def test_an_invalid_job_fails_in_the_application(arguments, error, message):
         ({"batch_id": "a/b"}, InvalidRequest, "job batch id 'a/b'"),
         ({"on_failure": "retry"}, InvalidRequest, "on_failure"),
         ({"jobs": ["x"]}, TypeError, "expected a Job"),
+        ({"subscription": "a b"}, InvalidRequest, "subscription name 'a b'"),
+        ({"subscription": None}, TypeError, "subscription must be str"),
+        ({"jobs": [JobBatch([Job("a b", "x")])]}, InvalidRequest, "topic name 'a b'"),
+        ({"jobs": [JobBatch([], on_failure="retry")]}, InvalidRequest, "on_failure"),
+        ({"then": Job("jobs", "x", at="tomorrow")}, InvalidRequest, "RFC 3339"),
     ],
 )
 def test_an_invalid_job_batch_fails_in_the_application(arguments, error, message):

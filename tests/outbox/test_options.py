@@ -81,6 +81,36 @@ def test_debounced_rows_run_one_job(app, client, topic):
 
 
 @sqlite_only
+def test_an_overdue_row_does_not_run_before_its_replacement(app, client, topic):
+    client.subscriptions().put(topic, topics=[topic])
+    for data in ("first", "second", "last"):
+        _replace(app, topic, data, delay_s=None, at="2020-01-01T00:00:00Z", max_delay_s=60)
+    app.start_relay()
+    with client.subscription(topic) as jobs:
+        assert [job.data for job in jobs.fetch(10, wait_s=30)] == [b"last"]
+
+
+@sqlite_only
+def test_a_delayed_job_that_is_added_twice_is_a_duplicate(app, client, topic):
+    options = {"idempotency_key": f"{topic}/é", "key": "k"}
+    for delay_s in (3600, 3601):
+        app.add(topic, "reminder", delay_s=delay_s, **options)
+    app.add(topic, "next", key="k")
+    app.add(topic, "other content", delay_s=3602, **options)
+    wait_for_log(app.start_relay(), "and later rows with its key are held")
+    assert app.query("SELECT id FROM sprawl_outbox") == [(4,)]
+    assert payloads(client, topic) == [b"reminder", b"next"]
+
+
+@sqlite_only
+def test_a_durability_that_the_node_lacks_holds_only_its_row(app, client, topic):
+    app.add(topic, "replicated", durability="quorum")
+    app.add(topic, "other")
+    wait_for_log(app.start_relay(), "Row 1 ")
+    assert payloads(client, topic) == [b"other"]
+
+
+@sqlite_only
 @pytest.mark.parametrize("is_late", [False, True], ids=["at-once", "after-the-window"])
 def test_a_repeated_replacement_brings_back_no_job(app, client, topic, is_late):
     client.subscriptions().put(topic, topics=[topic])
