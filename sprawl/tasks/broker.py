@@ -222,6 +222,7 @@ class ClientBroker:
         try:
             topics = (await admin.get(queue)).config.topics
         except NotFound:
+            await self._check_topic_is_unused(queue)
             await self.async_client.topics().put(queue, retention_acknowledged=True)
             await ensure_subscription(admin, queue, [queue], QUEUE_OPTIONS, update=False)
             return
@@ -229,6 +230,21 @@ class ClientBroker:
             raise Conflict(
                 f"subscription {queue} reads {', '.join(topics)}, so it cannot be a task queue; "
                 "choose another name for the application or the queue",
+                code="subscription_conflict",
+            )
+
+    async def _check_topic_is_unused(self, queue: str) -> None:
+        """Reject a topic that has other messages than jobs, because a worker would remove them."""
+        try:
+            page: Any = await self.async_client.get(
+                f"/v1/topics/{queue}/messages?from=earliest&limit=1"
+            )
+        except NotFound:
+            return
+        if any(TASK_HEADER not in message.get("headers", {}) for message in page["messages"]):
+            raise Conflict(
+                f"topic {queue} has messages that are not jobs of tasks, so it cannot be a task "
+                "queue; choose another name for the application or the queue, or purge the topic",
                 code="subscription_conflict",
             )
 

@@ -49,6 +49,14 @@ test("a subscription of another topic is not a queue", async (context) => {
   await assert.rejects(app.worker().run(), /cannot be a task queue/);
 });
 
+test("a topic with other messages is not a queue", async (context) => {
+  const { app, note, get } = setUp(context);
+  await app.client.publish(`${app.name}.default`, "an event");
+  await assert.rejects(note.enqueue({ text: "a" }), /not jobs of tasks/);
+  await assert.rejects(app.worker().run(), /not jobs of tasks/);
+  assert.ok(!(await get("topics")).config.retention?.acknowledged);
+});
+
 test("a wrong argument publishes nothing", async (context) => {
   const { app, note, get } = setUp(context);
   const issues = [{ message: "too small", path: ["items", { key: 1 }, "count"] }];

@@ -6,7 +6,7 @@ import type { JsonCall } from "../raw-call.js";
 import type { SubscriptionSettings } from "../settings.js";
 import { subscriptionPath } from "../subscriptions.js";
 import type { SubscriptionConfig } from "../subscriptions.js";
-import { checkName } from "./definition.js";
+import { checkName, TASK_HEADER } from "./definition.js";
 
 // Workers apply the attempt limit of each task.
 const SETTINGS: SubscriptionSettings = { from: "earliest", history: true, order: "none", fair: true, max_attempts: 0 };
@@ -54,8 +54,20 @@ export async function declareQueue(call: JsonCall, name: string): Promise<void> 
     const detail = `${cause}; choose another name for the application or the queue`;
     throw new SprawlError({ code: "subscription_conflict", status: 409, detail });
   }
+  await checkTopicIsUnused(call, name);
   await call("PUT", `/v1/topics/${name}`, { retention: { acknowledged: true } });
   await call("PUT", path, { topics: [name], ...SETTINGS }).catch(ignoring("subscription_conflict"));
+}
+
+/** Rejects a topic that has other messages than jobs, because a worker would remove them. */
+async function checkTopicIsUnused(call: JsonCall, name: string): Promise<void> {
+  const path = `/v1/topics/${name}/messages?from=earliest&limit=1`;
+  const page = await call("GET", path).catch(ignoring("topic_not_found"));
+  const [oldest] = (page as { messages: { headers?: object }[] } | undefined)?.messages ?? [];
+  if (!oldest || TASK_HEADER in (oldest.headers ?? {})) return;
+  const cause = `topic ${name} has messages that are not jobs of tasks, so it cannot be a task queue`;
+  const detail = `${cause}; choose another name for the application or the queue, or purge the topic`;
+  throw new SprawlError({ code: "subscription_conflict", status: 409, detail });
 }
 
 /** Returns a rejection handler that rethrows every error but those with this code. */
