@@ -28,6 +28,10 @@ class Router(ABC):
         """Handle the blocking form of a message that ``route`` has passed to a thread."""
 
     @abstractmethod
+    def describe(self, message: LeasedMessage) -> str:
+        """Return how the log refers to a message."""
+
+    @abstractmethod
     def timeout_s(self, message: LeasedMessage) -> float | None:
         """Return the timeout of this attempt, or None for that of the worker."""
 

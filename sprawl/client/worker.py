@@ -464,9 +464,8 @@ class Worker:
                     _log.exception("Worker %s: message %s failed while stopping", name, message.id)
                 self._release_stopped(source, message)
                 return
-            _log.exception(
-                "Worker %s: message %s failed on attempt %d", name, message.id, message.attempt
-            )
+            job = self._router.describe(message) if self._router else f"message {message.id}"
+            _log.exception("Worker %s: %s failed on attempt %d", name, job, message.attempt)
             if self._router is None:
                 failure = lease.reason_for(error)
             else:

@@ -1,7 +1,7 @@
 """An application: its tasks, its queues and its connection."""
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import cached_property
 from typing import Any, Final, Protocol, Unpack, overload
@@ -127,12 +127,14 @@ class App:
     async def enqueue_many_async[R](self, calls: Iterable[Call[R]]) -> list[JobHandle[R]]:
         """Store many jobs without blocking the event loop. See ``enqueue_many``."""
         by_queue: dict[str, dict[int, Call[R]]] = defaultdict(dict)
+        counts = Counter[Call[R]]()
         for index, call in enumerate(calls):
             if not isinstance(call, Call) or call.task.app is not self:
                 raise TypeError(f"enqueue_many takes task.call(...) of {self.name}'s tasks")
             if call.submission.using is not None or call.submission.is_replacement:
                 raise invalid_parameter("the options using and debounce_s need enqueue")
-            by_queue[call.submission.queue][index] = call
+            by_queue[call.submission.queue][index] = call.repetition(counts[call])
+            counts[call] += 1
         handles = {}
         for queue, group in by_queue.items():
             messages = [call.submission.message for call in group.values()]

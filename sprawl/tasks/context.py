@@ -36,6 +36,11 @@ class RunningJob(Steps):
         return self.message.attempt
 
     @property
+    def counted_attempt(self) -> int:
+        """The number that ``max_attempts`` limits. A new step makes it 1 again."""
+        return self.attempt if self.started_run is None else self.started_run.attempt
+
+    @property
     def key(self) -> str | None:
         """The tenant, if any."""
         key = self.message.key

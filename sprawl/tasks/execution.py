@@ -61,12 +61,6 @@ class Attempt:
         self._broker = broker
         self._arguments = arguments
 
-    @property
-    def number(self) -> int:
-        """The number that ``max_attempts`` limits. A new step makes it 1 again."""
-        run = self.job.started_run
-        return self.job.attempt if run is None else run.attempt
-
     async def conclude(self, work: Awaitable[object]) -> object:
         """Await the task, store its last output, and pass its result to its parent, if it has one."""
         try:

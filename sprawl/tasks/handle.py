@@ -187,8 +187,9 @@ class JobHandle[R]:
         return self._queues[0]
 
     async def _fetch_result(self, timeout_s: Seconds) -> object:
-        if not (seconds := to_seconds(timeout_s)) > 0:
-            raise invalid_parameter(f"timeout_s must be greater than 0, not {seconds}")
+        if not isinstance(seconds := to_seconds(timeout_s), int | float) or not seconds > 0:
+            detail = f"timeout_s must be greater than 0, or math.inf for no limit, not {seconds!r}"
+            raise invalid_parameter(detail)
         # The outbox's ids are unique, and their jobs may not be in any queue yet.
         is_unique = len(self._queues) > 1 and self.id.startswith(OUTBOX_ID_PREFIX)
         queue = None if is_unique else await self._find_queue()

@@ -5,15 +5,18 @@ import functools
 import inspect
 import random
 import re
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from datetime import tzinfo
 from typing import Any, Final, Protocol, Self, TypedDict, Unpack, cast
+
+from msgspec import structs
 
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.lease import LeasedMessage
-from sprawl.errors import invalid_parameter
+from sprawl.errors import Conflict, invalid_parameter
 from sprawl.limits import DELAY_S_MAX
 from sprawl.tasks.broker import Broker, JobRef
 from sprawl.tasks.exceptions import PermanentFailure
@@ -153,15 +156,18 @@ class Task[**P, R, Returned]:
 
         Raises:
             InvalidArguments: An argument does not fit its annotation. Nothing was published.
+            Conflict: A different job has the option ``id``.
             SprawlError: The publish failed. Its ``outcome`` says whether the job may be stored.
         """
         call = self.call(*args, **kwargs)
-        return call.to_handle(self.app.broker.enqueue(call.submission))
+        with _explain_conflict(call.submission):
+            return call.to_handle(self.app.broker.enqueue(call.submission))
 
     async def enqueue_async(self, /, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Store a job without blocking the event loop. See ``enqueue``."""
         call = self.call(*args, **kwargs)
-        return call.to_handle(await self.app.broker.enqueue_async(call.submission))
+        with _explain_conflict(call.submission):
+            return call.to_handle(await self.app.broker.enqueue_async(call.submission))
 
     def call(self, /, *args: P.args, **kwargs: P.kwargs) -> Call[R]:
         """Check the arguments, and return a job for ``App.enqueue_many``. This sends nothing."""
@@ -206,7 +212,7 @@ class Task[**P, R, Returned]:
 AnyTask = Task[..., Any, Any]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Call[R]:
     """A task with checked arguments and options, returned by ``Task.call``."""
 
@@ -216,6 +222,14 @@ class Call[R]:
     def decode_result(self, value: object) -> R:
         """Convert a JSON value to the task's return type, or raise ``TypeError``."""
         return cast("R", self.task.signature.decode_result(value))
+
+    def repetition(self, number: int) -> Self:
+        """Return the call for a further occurrence in one list, which is a job of its own."""
+        if not number or self.task._options.get("id") is not None:  # noqa: SLF001
+            return self
+        message = self.submission.message
+        message = structs.replace(message, idempotency_key=f"{message.idempotency_key}-{number}")
+        return replace(self, submission=self.submission._replace(message=message))
 
     def to_handle(self, ref: JobRef) -> JobHandle[R]:
         """Return the handle of the job that a broker has stored for this call."""
@@ -228,6 +242,21 @@ class Call[R]:
             decode=self.task.signature.decode_result,
             in_outbox=submission.using is not None,
         )
+
+
+@contextmanager
+def _explain_conflict(submission: Submission) -> Iterator[None]:
+    """Report a reused id in the terms of tasks, instead of those of a publish."""
+    try:
+        yield
+    except Conflict as error:
+        if error.code != "idempotency_conflict" or submission.is_replacement:
+            raise
+        detail = (
+            f"the id {submission.message.idempotency_key!r} belongs to a job in {submission.queue} "
+            "with another task, other arguments or other options"
+        )
+        raise Conflict(detail, code=error.code, members=error.members) from None
 
 
 def _is_seconds(value: object) -> bool:

@@ -1,5 +1,6 @@
 """Connect an application's tasks to the client's worker."""
 
+import time
 from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final, override
@@ -24,6 +25,8 @@ from sprawl.tasks.task import AnyTask
 
 _log: Final = get_logger("sprawl.tasks")
 
+_WARNING_INTERVAL_S: Final = 60
+
 # A handler's thread gets a copy of the context.
 _ATTEMPT: Final[ContextVar[Attempt]] = ContextVar("sprawl.tasks.attempt")
 
@@ -36,6 +39,7 @@ class TaskRouter(Router):
         self._broker = broker
         self._schedules = ScheduleSync(app_name, tasks, broker.async_client)
         self._steps: StepConnection | None = None
+        self._warn_at_s = 0.0
 
     @override
     async def declare(self, subscription: str, admin: Subscriptions) -> None:
@@ -55,6 +59,7 @@ class TaskRouter(Router):
             work = attempt.run_async() if attempt.task.is_async else in_thread(message)
             outcome = await attempt.conclude(work)
         elif isinstance(outcome, Postponed):
+            self._warn_of_unknown_task(message)
             await self._schedules.cancel_if_removed(message)
         if isinstance(outcome, Postponed):
             message.nack(outcome.delay_s, reason=outcome.reason, untried=True)
@@ -68,6 +73,11 @@ class TaskRouter(Router):
     @override
     def __call__(self, message: object) -> object:
         return _ATTEMPT.get().run()
+
+    @override
+    def describe(self, message: LeasedMessage) -> str:
+        job_id = message.idempotency_key or message.job_id
+        return f"task {task_name_of(message)!r} (job {job_id!r}, message {message.id})"
 
     @override
     def timeout_s(self, message: LeasedMessage) -> float | None:
@@ -89,10 +99,21 @@ class TaskRouter(Router):
         task = self._task_of(message)
         return None if task is None else task.retry_delay_s(_number_of(message))
 
+    def _warn_of_unknown_task(self, message: LeasedMessage) -> None:
+        if self._task_of(message) is None and (now_s := time.monotonic()) >= self._warn_at_s:
+            self._warn_at_s = now_s + _WARNING_INTERVAL_S
+            _log.warning(
+                "Returning the unknown %s to %s; unless other workers run this task, "
+                "import its module in that of the application",
+                *(self.describe(message), message.topic),
+            )
+
     def _task_of(self, message: LeasedMessage) -> AnyTask | None:
         return self._tasks.get(task_name_of(message) or "")
 
 
 def _number_of(message: LeasedMessage) -> int:
     attempt = _ATTEMPT.get(None)
-    return attempt.number if attempt and attempt.job.message is message else message.attempt
+    if attempt is None or attempt.job.message is not message:
+        return message.attempt
+    return attempt.job.counted_attempt

@@ -249,7 +249,9 @@ class _MemoryBroker:
             if _interrupts_test(error):
                 self._settle(job, message, Postponed(0, "the test was interrupted"))
                 raise
-            self._fail(job, message, error, attempt.number if attempt else job.attempts)
+            self._fail(
+                job, message, error, attempt.job.counted_attempt if attempt else job.attempts
+            )
         else:
             self._settle(job, message, outcome)
         finally:

@@ -340,7 +340,7 @@ def test_id_deduplicates(system, note, seen):
     first, second = once.enqueue(1), once.enqueue(1)
     assert first.id == second.id == "order-17"
     for other in lambda: once.enqueue(2), lambda: once.options(priority=3).enqueue(1):
-        with pytest.raises(Conflict, match="different message"):
+        with pytest.raises(Conflict, match="the id 'order-17' belongs to a job in shop"):
             other()
     system.start_worker()
     assert first.result() == second.result() == once.enqueue(1).result() == 1
@@ -464,6 +464,23 @@ def test_enqueue_many_keeps_the_order_and_is_safe_to_repeat(system, app, note, s
         assert [job.result() for job in handles] == [1, jobs[1].id, 2]
     note.enqueue(3).result()
     assert seen == [1, 2, 3]
+
+
+def test_call_that_is_listed_several_times_runs_as_often_unless_it_has_an_id(
+    system, app, note, seen
+):
+    calls = [note.call(1)] * 3 + [note.options(id="once").call(2)] * 2
+    app.enqueue_many(calls)
+    jobs = app.enqueue_many(calls)
+    system.start_worker()
+    assert [note.job(job.id).result() for job in jobs] == [1, 1, 1, 2, 2]
+    assert sorted(seen) == [1, 1, 1, 2]
+
+
+@pytest.mark.parametrize("timeout_s", [None, 0, "1"])
+def test_invalid_timeout_of_a_result(note, timeout_s):
+    with pytest.raises(InvalidRequest, match="timeout_s must be greater than 0, or math"):
+        note.enqueue(1).result(timeout_s)
 
 
 def test_job_is_found_in_any_queue(system, app, note):

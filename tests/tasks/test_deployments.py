@@ -107,11 +107,30 @@ def test_subscription_of_another_team_is_not_taken_over(deploy, client, name):
             use()
 
 
-def test_old_worker_returns_a_new_task_without_using_an_attempt(deploy, client):
+def test_topic_with_other_messages_is_not_taken_over(deploy, client, name):
+    client.publish(topic := f"{name}.default", b"an event")
+    app, task = deploy(echo)
+    for use in task.enqueue, app.worker().run:
+        with pytest.raises(Conflict, match="not jobs of tasks"):
+            use()
+    assert "acknowledged" not in client.topics().get(topic).config["retention"]
+    assert [message.data for message in client.read(topic, follow=False)] == [b"an event"]
+
+
+def test_failure_is_logged_with_its_task_and_job(deploy, caplog):
+    app, task = deploy(lambda: 1 / 0, max_attempts=1)
+    task.options(id="order-17").enqueue()
+    drain(app)
+    assert "task 'task' (job 'order-17', message " in caplog.text
+
+
+def test_old_worker_returns_a_new_task_without_using_an_attempt(deploy, client, caplog):
     old, _ = deploy(echo)
     new, added = deploy(lambda: current_job().attempt, name="added", max_attempts=1)
     job = added.enqueue()
+    added.enqueue()
     drain(old)
+    assert caplog.text.count("unknown task 'added'") == 1
     assert job.status().state == "delayed"
     client.promote(job.id)
     drain(new)
@@ -151,7 +170,8 @@ def test_changed_signatures(deploy):
     ],
 )
 def test_foreign_message_becomes_a_dead_letter(deploy, client, name, data, headers, reason):
-    app, _ = deploy(echo)
+    app, task = deploy(echo)
+    task.enqueue()
     receipt = client.publish(f"{name}.default", data, headers=headers)
     drain(app)
     with pytest.raises(HandlerFailed, match=reason):

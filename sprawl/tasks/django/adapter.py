@@ -70,7 +70,7 @@ class TaskAdapter(Task[..., Any, Any]):
                 value = _call(result)
             except BaseException as error:
                 is_returned = isinstance(error, RetryAfter) or is_stop(error)
-                if not is_returned and self.is_final_failure(job.attempt, error):
+                if not is_returned and self.is_final_failure(job.counted_attempt, error):
                     result.errors.append(parse_error(self.describe_failure(job.message, error)))
                     _finish(job, result, status=TaskResultStatus.FAILED)
                 raise

@@ -193,7 +193,9 @@ class Steps:
 
     def _run_on_loop(self) -> StepRun:
         if not self._broker.is_on_loop:
-            raise StepError("a plain task must use the methods of current_job().blocking")
+            raise StepError(
+                "a plain task, or any task of Django, must use the methods of current_job().blocking"
+            )
         return self.step_run
 
 

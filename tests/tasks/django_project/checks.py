@@ -61,6 +61,12 @@ def undeclared():
 
 
 class Results(unittest.TestCase):
+    def test_task_whose_steps_have_renewed_its_attempts_finishes_once(self):
+        result = finish(tasks.in_steps.enqueue())
+        assert result.return_value == 3
+        states = [line.split()[1] for line in signals_of(result)]
+        assert states == ["RUNNING", "RUNNING", "RUNNING", "SUCCESSFUL"]
+
     def test_result_describes_the_task_also_after_the_queue_has_removed_it(self):
         enqueued = []
         task_enqueued.connect(listener := lambda task_result, **_: enqueued.append(task_result))

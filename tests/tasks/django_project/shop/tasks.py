@@ -67,6 +67,15 @@ def end(how):
     return {"date": date(2030, 1, 31), "nan": math.nan, "large": "x" * 2**20}.get(how)
 
 
+@task(max_attempts=2, retry=[0])
+async def in_steps():
+    job = current_job()
+    for number in range(1, 4):
+        if job.blocking.step(f"step {number}", lambda: job.attempt) == job.attempt < 3:
+            raise OutOfStock(f"after step {number}")
+    return job.attempt
+
+
 @task
 def crash():
     os.kill(os.getpid(), signal.SIGSEGV)
