@@ -131,6 +131,8 @@ describe("steps", { concurrency: 4 }, () => {
     });
     await job.result(WAIT);
     assert.deepEqual(await written(job), ["before", "a1", "b1", "between2", "c2", "d2", "acknowledged"]);
+    const events = await (await fetch(await job.outputUrl({ ttlMs: 60_000 }))).text();
+    assert.match(events, /data: {"json":"d2"}[^]*event: end/);
   });
 
   test("a replay repeats no output after an entry that is missing", async (context) => {

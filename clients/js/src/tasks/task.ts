@@ -2,7 +2,7 @@
 import type { Cancellation } from "../client.js";
 import { invalid } from "../errors.js";
 import type { JobStatus, TimelineEntry, WaitOptions } from "../job-status.js";
-import type { OutputEvent, OutputOptions } from "../job-steps.js";
+import type { OutputEvent, OutputOptions, OutputUrlOptions } from "../job-steps.js";
 import { randomHex } from "../message.js";
 import { checkOptions } from "../options.js";
 import type { Receipt } from "../publisher.js";
@@ -185,6 +185,13 @@ export class JobHandle<Result> {
     checkOptions("output", options, ["after", "signal"]);
     const { client, scope } = await this.#queues.open(this.#subscription);
     yield* client.output<Value>(this.#job, { ...options, ...scope });
+  }
+
+  /** Returns a URL at which a browser's `EventSource` follows the output of this job alone. */
+  async outputUrl(options: Pick<OutputUrlOptions, "ttlMs"> = {}): Promise<string> {
+    checkOptions("outputUrl", options, ["ttlMs"]);
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    return client.outputUrl(this.#job, { ...options, ...scope });
   }
 }
 
