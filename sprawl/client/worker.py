@@ -431,7 +431,7 @@ class Worker:
                 if runner is None:
                     await handler(message)
                 else:
-                    timeout_s = self._router and self._router.timeout_s(message)
+                    timeout_s = None if self._router is None else self._router.timeout_s(message)
                     attempt = runner.run(
                         handler,
                         name,
@@ -514,7 +514,7 @@ class Worker:
         if failure is None:
             await asyncio.wait([source.track(message, message.ack())])
             return
-        delay_s = self._router and self._router.retry_delay_s(message)
+        delay_s = None if self._router is None else self._router.retry_delay_s(message)
         if (result := source.fail(message, failure, delay_s, is_final=is_final)) is not None:
             await asyncio.wait([result])
 
