@@ -102,7 +102,10 @@ def test_the_model_of_jobs_holds_in_rare_cases(tmp_path, seed):
     assert "1 run(s), 0 failed" in simulate(tmp_path, "--jobs", "--seed", seed)
 
 
-@pytest.mark.parametrize(("first", "count"), [(1, 1), pytest.param(2, 15, marks=pytest.mark.long)])
+@pytest.mark.parametrize(
+    ("first", "count"),
+    [(1, 1), *(pytest.param(*one, marks=pytest.mark.long) for one in ((2, 15), (72, 1)))],
+)
 def test_steps_signals_and_output_survive_random_faults(tmp_path, first, count):
     printed = simulate(tmp_path, "--job-steps", "--keep-going", "--first", first, "--seeds", count)
     assert f"{count} run(s), 0 failed" in printed

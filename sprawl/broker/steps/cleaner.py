@@ -133,6 +133,9 @@ class StepCleaner:
                     for error in filter(None, (one.result() for one in moves)):
                         raise error
                 store.require_owner()
+                if (disk := self._tiers.disk) is not None and disk.pins.is_backup_running():
+                    # A backup reads the purges after it has fixed the end of the log.
+                    raise Unavailable("waiting for a backup", retry_after_s=1)
                 self._engine.topics.purge(store.topic, [offset])
                 await store.explainer.disk.synced(self._engine.mark())
                 for first in firsts:
