@@ -124,7 +124,7 @@ def test_a_ticket_for_a_future_job_has_only_the_rights_of_its_issuer(queue, back
 
 
 def test_a_stream_outlives_its_ticket_but_not_its_credential(queue, backend):
-    job_id = backend.publish(queue.topic, "job").id
+    job_id = backend.publish(queue.topic, "job", idempotency_key=queue.name).id
     job, lasting = queue.pull(), backend.output_url(job_id, ttl_s=7 * 86_400)
     issued = backend.post("/v1/tickets", {"job": {"id": job_id}, "ttl_s": 5})
     url = queue.deployment.nodes[-1].url + issued["path"]
