@@ -1,4 +1,4 @@
-"""Keep a browser's ``EventSource`` on a job's output, which any error status would close for good."""
+"""Keep a browser's ``EventSource`` on a job's output. An error status would close it permanently."""
 
 from collections.abc import Iterable
 from typing import Final
