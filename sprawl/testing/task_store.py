@@ -104,6 +104,7 @@ class StoredJob:
         return JobStatus(
             id=self.receipt.id,
             publisher_id=self.id,
+            task=self.task,
             topic=self.queue,
             key=self.key,
             published=format_time(self.published_s),

@@ -339,6 +339,7 @@ def test_id_deduplicates(system, note, seen):
     once = note.options(id="order-17")
     first, second = once.enqueue(1), once.enqueue(1)
     assert first.id == second.id == "order-17"
+    assert (first.status().publisher_id, first.status().task) == ("order-17", "note")
     for other in lambda: once.enqueue(2), lambda: once.options(priority=3).enqueue(1):
         with pytest.raises(Conflict, match="the id 'order-17' belongs to a job in shop"):
             other()

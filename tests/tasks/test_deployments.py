@@ -272,7 +272,7 @@ def test_web_process_needs_only_the_right_to_publish(deploy, tmp_path, name):
             return {"urls": node.url, "token": node.create_user(user, **rights)}
 
         queues = [f"{name}.>"]
-        web = connect("web", publish=queues)
+        web = connect("web", publish=[f"{name}.*"])
         _, task = deploy(echo, web, cron="@yearly")
         job = task.enqueue(1)
         (batched,) = task.app.enqueue_many([task.call(2)])
