@@ -17,7 +17,13 @@ _INDEX = (ROOT / "docs/README.md").read_text().split("## Reference")[0]
 GUIDE = ["README.md", *sorted({f"docs/{page}" for page in re.findall(r"\((\S+\.md)", _INDEX)})]
 SHORT = {"README.md", "docs/tutorial.md", "docs/http.md"}
 NEEDS = {"docs/kafka.md": ["kcat"], "docs/clustering.md": ["openssl"]}
-WITH_OWN_TEST = {"docs/mirror.md", "docs/tiers.md", "docs/monitoring.md", "docs/production.md"}
+WITH_OWN_TEST = {
+    "docs/mirror.md",
+    "docs/monitoring.md",
+    "docs/production.md",
+    "docs/reference/tasks.md",  # In tests/clients/test_javascript_tasks.py.
+    "docs/tiers.md",
+}
 
 
 def read(page):
@@ -106,8 +112,11 @@ def test_every_program_is_saved_and_run(page):
     markdown = (ROOT / page).read_text()
     steps = list(parse_steps(markdown))
     commands = " ".join(step.line for step in steps if isinstance(step, Command))
-    commands = re.sub(r"(\w+):app\b", r"\1.py", commands)  # A worker imports this module.
-    run = {step.text for step in steps if isinstance(step, File) and step.name in commands}
+    # A worker or an import runs a module, and Django runs those in its project's package.
+    commands = re.sub(r"(\w+):app\b|'import (\w+)'", r"\1\2.py", commands)
+    packages = tuple(f"{name}/" for name in re.findall(r"startproject (\w+)", commands))
+    files = [step for step in steps if isinstance(step, File)]
+    run = {one.text for one in files if one.name in commands or one.name.startswith(packages)}
     assert {*blocks_of(markdown, "python"), *blocks_of(markdown, "js")} <= run
 
 
