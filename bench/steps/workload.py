@@ -1,4 +1,4 @@
-"""What the programs of all systems share. Each runs a worker and its callers in one process."""
+"""The measurement that the programs of all systems share. Each runs a worker and its callers in one process."""
 
 import asyncio
 import json

@@ -137,7 +137,7 @@ class Call(Struct, kw_only=True):
 
     @property
     def client_name(self) -> str:
-        """What the limits of one client count by: its credential, or else its address."""
+        """The name for the client's limits: its credential, or else its address."""
         return self.peer if self.principal is None else self.principal.name
 
     @property

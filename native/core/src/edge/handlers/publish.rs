@@ -419,7 +419,7 @@ impl Edge {
             let partition = handle.map(|handle| edge.log.partition(handle).number.into());
             // A job must store its steps before it can finish, and so free its space.
             let uses_reserve =
-                crate::ids::redrive_slot(topic.as_bytes()).is_some() && topic.ends_with(".steps");
+                crate::ids::redrive_slot(topic.as_bytes()).is_some() && topic.as_bytes().ends_with(b".steps");
             let options = Options { partition, uses_reserve, ..edge.begin_internal_publish() };
             Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
         });

@@ -32,7 +32,8 @@ impl Progress {
         let Some(key) = self.open.get(offset).filter(is_exhausted).map(|open| open.key) else { return false };
         let followers =
             self.keys.queues.get(key).into_iter().flat_map(|queue| queue.early.range(offset + 1..));
-        let exhausted = followers.take_while(|at| self.keys.early.get(*at).filter(is_exhausted).is_some());
+        let exhausted =
+            followers.take_while(|at| self.keys.early.get(*at).as_ref().is_some_and(is_exhausted));
         for offset in [offset].into_iter().chain(exhausted.copied()).collect::<Vec<_>>() {
             self.attempts(offset).use_up();
             self.keys.end_turn(&mut self.open, offset);
