@@ -32,9 +32,13 @@ class _Queue:
     """A queue with a history. A job is the message of a pull."""
 
     def __init__(
-        self, nodes: SimulatedNodes, settings: dict[str, str] | None = None, count: int = 1
+        self,
+        nodes: SimulatedNodes,
+        settings: dict[str, str] | None = None,
+        count: int = 1,
+        bucket: Path | None = None,
     ) -> None:
-        self.deployment: Final = Deployment(nodes, count, None, 0, settings=settings)
+        self.deployment: Final = Deployment(nodes, count, bucket, 0, settings=settings)
         self.node: Final = self.deployment.nodes[0]
         self.call: Final = self.deployment.call
         self._random: Final = Random(0)
@@ -250,6 +254,19 @@ def suspended_job_raises_no_alarm(nodes: SimulatedNodes, _: Path, count: int) ->
     assert queue.metric("due_messages") > 0
 
 
+def restore_from_the_bucket_follows_the_cleaner(nodes: SimulatedNodes, folder: Path) -> None:
+    """The bucket gets a purge within seconds, but a rewrite only a day later."""
+    queue = _Queue(nodes, bucket=folder / "bucket")
+    waiting = queue.suspend(queue.start("a", "b"))
+    queue.deployment.sprawlctl("tier", "move", "--to", "cloud", "-n", queue.node.url)
+    for _ in range(2):
+        queue.pass_days(3.6)
+    time.sleep(120)
+    cluster_id = queue.call("GET", "/v1/cluster")["cluster_id"]
+    queue.deployment.restore("restored", "tier", "restore", "--cluster", cluster_id)
+    assert queue.replay(queue.wake(waiting)) == ["a", "b"]
+
+
 STEP_SCENARIOS: Final = {
     **{
         one.__name__: one
@@ -260,6 +277,7 @@ STEP_SCENARIOS: Final = {
             largest_step_log_reaches_every_node,
             unreadable_steps_do_not_run_again,
             steps_drain_a_full_disk,
+            restore_from_the_bucket_follows_the_cleaner,
         )
     },
     "steps_keep_to_their_disk_share": partial(steps_keep_to_their_share, settings=_SMALL_DISK),

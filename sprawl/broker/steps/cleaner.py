@@ -8,6 +8,7 @@ import asyncio
 import logging
 from itertools import batched
 from typing import Final, Literal
+from weakref import WeakKeyDictionary
 
 from sprawl import background
 from sprawl._native import Engine
@@ -24,7 +25,7 @@ from sprawl.client.message import Message
 from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import SprawlError, Unavailable
+from sprawl.errors import Conflict, SprawlError, Unavailable
 from sprawl.limits import STEPS_DISK_PERCENT, STEPS_RETENTION_S
 from sprawl.system.clock import SECOND_NS
 
@@ -36,6 +37,8 @@ _GROWTH: Final = 1.5
 # That size halves in about an hour.
 _DECAY: Final = 0.998
 _MEMORY_PERCENT: Final = 25
+_UPLOAD_WAIT_S: Final = 60
+_UPLOAD_POLL_S: Final = 0.2
 _MS_NS: Final = 1_000_000
 _FINISHED_STATES: Final = frozenset({"settled", "cancelled", "filtered"})
 
@@ -57,6 +60,8 @@ class StepCleaner:
         self._lock: Final = asyncio.Lock()
         # The size of each topic after a pass that could not bring it below its share.
         self._live_bytes: dict[str, int] = {}
+        # The offset that a pass has reached, and the end of the rewrites that the bucket needs first.
+        self._awaited_uploads: Final = WeakKeyDictionary[StepStore, tuple[int, int]]()
 
     async def run(self) -> None:
         """Clean until cancelled."""
@@ -78,6 +83,13 @@ class StepCleaner:
         """Remove the logs of purged jobs, and all obsolete records. Raises SprawlError."""
         for store in await self._stores():
             await self._sweep(store, "erasure")
+            if self._tiers.cloud is not None and not await self._purge_if_uploaded(store):
+                await self._tiers.cloud.flush()
+                deadline_s = asyncio.get_running_loop().time() + _UPLOAD_WAIT_S
+                while not await self._purge_if_uploaded(store):
+                    if asyncio.get_running_loop().time() > deadline_s:
+                        raise Conflict(f"the steps that {store.live.name} keeps are not uploaded")
+                    await asyncio.sleep(_UPLOAD_POLL_S)
 
     async def _stores(self) -> list[StepStore]:
         steps, table = self._steps, self._delivery.table
@@ -93,7 +105,10 @@ class StepCleaner:
         return self._tiers.disk_share_bytes(STEPS_DISK_PERCENT)
 
     async def _clean(self, store: StepStore, share_bytes: int) -> None:
-        if (partition := self._partition(store)) is None:
+        if (
+            not await self._purge_if_uploaded(store)
+            or (partition := self._partition(store)) is None
+        ):
             return
         # Finished jobs do not make a topic grow, so the size that a pass has left is slowly forgotten.
         live_bytes = self._live_bytes[store.topic]
@@ -132,17 +147,36 @@ class StepCleaner:
                         moves = [group.create_task(self._move(store, one, goal)) for one in some]
                     for error in filter(None, (one.result() for one in moves)):
                         raise error
-                store.require_owner()
-                if (disk := self._tiers.disk) is not None and disk.pins.is_backup_running():
-                    # A backup reads the purges after it has fixed the end of the log.
-                    raise Unavailable("waiting for a backup", retry_after_s=1)
-                self._engine.topics.purge(store.topic, [offset])
-                await store.explainer.disk.synced(self._engine.mark())
+                if self._tiers.cloud is None:
+                    await self._purge(store, offset)
                 for first in firsts:
                     store.evict_purged(_job_id_of(first))
                 now = self._partition(store)
                 if now is None or (goal == "space" and now["bytes"] <= size_bytes):
                     return
+            if self._tiers.cloud is not None and (now := self._partition(store)) is not None:
+                self._awaited_uploads[store] = offset, now["high_offset"]
+
+    async def _purge_if_uploaded(self, store: StepStore) -> bool:
+        """Complete a pass unless a restore from the bucket would lose its rewrites. Return False if so."""
+        if (awaited := self._awaited_uploads.get(store)) is not None:
+            offset, end = awaited
+            uploaded = self._engine.partitions.uploaded_ranges(self._view.now_ns())
+            ends = (one[3] for one in uploaded if one[0] == store.topic)
+            # A bucket without any of the topic's records loses nothing.
+            if offset < end and next(ends, end) < end:
+                return False
+            await self._purge(store, offset)
+            self._awaited_uploads.pop(store, None)
+        return True
+
+    async def _purge(self, store: StepStore, offset: int) -> None:
+        if (disk := self._tiers.disk) is not None and disk.pins.is_backup_running():
+            # A backup reads the purges after it has fixed the end of the log.
+            raise Unavailable("waiting for a backup", retry_after_s=1)
+        store.require_owner()
+        self._engine.topics.purge(store.topic, [offset])
+        await store.explainer.disk.synced(self._engine.mark())
 
     async def _move(self, store: StepStore, first: Message, goal: _Goal) -> SprawlError | None:
         """Write the log that starts at ``first`` again, unless it can be removed."""
@@ -160,7 +194,9 @@ class StepCleaner:
 
     async def _may_run(self, store: StepStore, job_id: str, first: Message) -> bool:
         """Return whether a job is unfinished, or can be redriven."""
-        state = await store.explainer.inspect_message(job_id)
+        # The wait for the history also waits for the commit of the job's end.
+        has_history = store.live.config.history
+        state = await store.explainer.inspect_message(job_id, awaits_history=has_history)
         if state.name == "missing" and not is_removed(state):
             # A subscription briefly lacks its partitions after an edit or a failover.
             if self._is_subscribed(store, job_id):
