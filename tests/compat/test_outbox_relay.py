@@ -56,7 +56,7 @@ def test_an_old_relay_publishes_or_holds_each_row(release, url, tmp_path, has_ol
         Client(node.url) as client,
         Application(url, node.url) as app,
     ):
-        client.subscriptions().put("worker", topics=["jobs", "members"])
+        client.subscriptions().put("worker", topics=["jobs", "members"], history=True)
         app.add("jobs", "first")
         for name, options in _NEW_OPTIONS.items():
             app.add("jobs", name, **options)
@@ -64,11 +64,13 @@ def test_an_old_relay_publishes_or_holds_each_row(release, url, tmp_path, has_ol
         with app.transaction() as connection:
             outbox.submit_batch(connection, "b", subscription="worker", jobs=[Job("members", "m")])
         job_id = app.add("jobs", "old options", **_OLD_OPTIONS)
+        with app.transaction() as connection:
+            outbox.signal(connection, job_id, "vote", "yes")
 
         with start_old("relay", SPRAWL_URL=node.url) as relay:
-            app.wait_for_rows(len(_NEW_OPTIONS) + 2)
+            app.wait_for_rows(len(_NEW_OPTIONS) + 3)
             errors = "SELECT count(error) FROM sprawl_outbox"
-            until(lambda: app.query(errors) == [(len(_NEW_OPTIONS) + 1,)], lambda: relay.log)
+            until(lambda: app.query(errors) == [(len(_NEW_OPTIONS) + 2,)], lambda: relay.log)
             relay.process.terminate()
             relay.finish()
         first, job = client.read("jobs", follow=False)
@@ -84,3 +86,4 @@ def test_an_old_relay_publishes_or_holds_each_row(release, url, tmp_path, has_ol
         held = [*map(str.encode, _NEW_OPTIONS), b"behind its key"]
         assert payloads(client, "jobs") == [b"first", b"old options", *held]
         assert payloads(client, "members") == [b"m"]
+        assert [one.value for one in client.timeline(job_id, values=True)] == ["yes"]
