@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 from sprawl.broker.steps import store
 from sprawl.broker.steps.cleaner import StepCleaner
+from sprawl.broker.steps.service import Steps
 from sprawl.delivery.rpc.messages import MessageState
 from sprawl.errors import Expired, Unavailable
 from sprawl.limits import KIB, MIB
@@ -267,6 +268,21 @@ def restore_from_the_bucket_follows_the_cleaner(nodes: SimulatedNodes, folder: P
     assert queue.replay(queue.wake(waiting)) == ["a", "b"]
 
 
+def restore_wakes_a_signalled_job(nodes: SimulatedNodes, folder: Path) -> None:
+    """The backup falls between the commits of a signal and of the wake-up."""
+    queue = _Queue(nodes)
+    signalled, other, _ = (queue.suspend(queue.start("a")) for _ in range(3))
+    queue.call("POST", f"/v1/messages/{other['id']}:signal", {"name": "unrelated"})
+    with patch.object(Steps, "wake"):
+        queue.call("POST", f"/v1/messages/{signalled['id']}:signal", {"name": "go"})
+    queue.deployment.sprawlctl("backup", "create", folder / "backup", "-n", queue.node.url)
+    queue.deployment.restore("restored", "backup", "restore", folder / "backup")
+    time.sleep(_CLEANER_PASS_S)
+    (woken,) = queue.call("POST", f"{_WORK}:pull", {"max": 3, "wait_s": 5})["messages"]
+    assert (woken["id"], woken["attempt"]) == (signalled["id"], 1)
+    assert [one["kind"] for one in queue.send(woken, wait=_WAIT)["entries"]] == ["received"]
+
+
 STEP_SCENARIOS: Final = {
     **{
         one.__name__: one
@@ -278,6 +294,7 @@ STEP_SCENARIOS: Final = {
             unreadable_steps_do_not_run_again,
             steps_drain_a_full_disk,
             restore_from_the_bucket_follows_the_cleaner,
+            restore_wakes_a_signalled_job,
         )
     },
     "steps_keep_to_their_disk_share": partial(steps_keep_to_their_share, settings=_SMALL_DISK),

@@ -7,4 +7,5 @@
 | ``store`` | Reads and appends step logs in a subscription's private topic |
 | ``service`` | Checks leases, suspends and wakes jobs, and cancels their children |
 | ``cleaner`` | Removes the step logs of finished jobs |
+| ``recovery`` | Wakes the jobs whose signal was restored without its effect |
 """

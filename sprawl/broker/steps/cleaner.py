@@ -17,6 +17,7 @@ from sprawl.broker.messages.lookup import existing_topic_name, parse_message_id
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.pacing import paced
+from sprawl.broker.steps.recovery import SignalRecovery
 from sprawl.broker.steps.service import Steps
 from sprawl.broker.steps.store import FIRST_HEADER, StepStore, decode_record
 from sprawl.broker.tiers import Tiers
@@ -57,6 +58,7 @@ class StepCleaner:
         self._tiers: Final = tiers
         self._delivery: Final = delivery
         self._steps: Final = steps
+        self._recovery: Final = SignalRecovery(steps)
         self._lock: Final = asyncio.Lock()
         # The size of each topic after a pass that could not bring it below its share.
         self._live_bytes: dict[str, int] = {}
@@ -110,6 +112,7 @@ class StepCleaner:
             or (partition := self._partition(store)) is None
         ):
             return
+        await self._recovery.check(store, partition, self._view.first_epoch)
         # Finished jobs do not make a topic grow, so the size that a pass has left is slowly forgotten.
         live_bytes = self._live_bytes[store.topic]
         self._live_bytes[store.topic] = int(live_bytes * _DECAY)

@@ -153,13 +153,16 @@ class Steps:
             wait = log.wait_to_end()
             await store.save([log])
             if wait is not None and not request.is_finished:
-                # The request that suspends the job may not have returned its lease yet.
-                release = AckRequest("defer", [wait.value.decode()], 0, _SUSPENSION)
-                if await self._acks.execute(request.subscription, release) != ["ok"]:
-                    with suppress(Expired):
-                        promotion = PromoteDelivery(request.subscription, request.job_id)
-                        await store.explainer.router.run(promotion)
+                await self.wake(store, request.job_id, wait)
         return is_new
+
+    async def wake(self, store: StepStore, job_id: str, wait: Entry) -> None:
+        """End the suspension that ``wait`` has begun."""
+        # The request that suspends the job may not have returned its lease yet.
+        release = AckRequest("defer", [wait.value.decode()], 0, _SUSPENSION)
+        if await self._acks.execute(store.live.name, release) != ["ok"]:
+            with suppress(Expired):
+                await store.explainer.router.run(PromoteDelivery(store.live.name, job_id))
 
     async def read(self, request: ReadSteps) -> Timeline:
         """Return a page of a job's committed entries."""

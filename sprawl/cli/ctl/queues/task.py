@@ -86,7 +86,10 @@ async def failures(
         out.record(read(response, dict[str, Any]), output)
     else:
         rows = [row for one in report.tasks for row in _rows(one)]
-        out.rows(rows, output, if_empty=f"no recorded failures of tasks since {report.since}")
+        scope = "" if subscription else " in the histories that you may read"
+        out.rows(
+            rows, output, if_empty=f"no recorded failures of tasks since {report.since}{scope}"
+        )
     if report.omitted_tasks:
         out.print_stderr(
             f"stopped at --limit {limit}; {report.omitted_tasks} more tasks have failed"
