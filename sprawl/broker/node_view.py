@@ -81,10 +81,6 @@ class NodeView(Protocol):
         """The node's current view of the cluster."""
 
     @property
-    def first_epoch(self) -> int:
-        """The slot epoch at which the data directory began, which is 1 unless it was restored."""
-
-    @property
     def is_rehearsal(self) -> bool:
         """Whether the data directory was restored with ``--rehearse``."""
 

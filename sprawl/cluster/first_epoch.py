@@ -23,9 +23,9 @@ def recovery_epoch(now_ns: int) -> int:
     return min(max(now_ns // SECOND_NS - _ORIGIN_S, 1), _EPOCH_MAX)
 
 
-def restore_time_ns(first_epoch: int) -> int:
-    """Return the end of the second in which a directory was restored, or 0 if it never was."""
-    return (first_epoch + _ORIGIN_S + 1) * SECOND_NS if first_epoch > 1 else 0
+def restore_time_ns(epoch: int) -> int:
+    """Return a time soon after the last restore of a slot. Without one, it precedes all messages."""
+    return (epoch + _ORIGIN_S + 1) * SECOND_NS
 
 
 def write_first_epoch(directory: Path, now_ns: int) -> None:

@@ -124,7 +124,7 @@ def steps_expire_after_a_week(nodes: SimulatedNodes, _: Path) -> None:
     assert found == [[], ["a"], ["a"], ["a", "b"]], found
 
     # For a moment after an edit or a failover, a subscription knows none of its messages.
-    async def find_nothing(*_: object) -> MessageState:
+    async def find_nothing(*_: object, **_options: object) -> MessageState:
         return MessageState("missing")
 
     with patch("sprawl.broker.explain.delivery.DeliveryExplainer.inspect_message", find_nothing):
@@ -271,10 +271,18 @@ def restore_from_the_bucket_follows_the_cleaner(nodes: SimulatedNodes, folder: P
 def restore_wakes_a_signalled_job(nodes: SimulatedNodes, folder: Path) -> None:
     """The backup falls between the commits of a signal and of the wake-up."""
     queue = _Queue(nodes)
+    queue.call("PUT", "/v1/topics/unsubscribed", {})
+    queue.call("PATCH", _WORK, {"topics": ["jobs", "unsubscribed"]})
+    strays = []
+    for _ in range(5):
+        queue.call("POST", "/v1/topics/unsubscribed/messages", content="job")
+        strays.append(queue.suspend(queue.pull()))
     signalled, other, _ = (queue.suspend(queue.start("a")) for _ in range(3))
     queue.call("POST", f"/v1/messages/{other['id']}:signal", {"name": "unrelated"})
     with patch.object(Steps, "wake"):
-        queue.call("POST", f"/v1/messages/{signalled['id']}:signal", {"name": "go"})
+        for job in (signalled, *strays):
+            queue.call("POST", f"/v1/messages/{job['id']}:signal", {"name": "go"})
+    queue.call("PATCH", _WORK, {"topics": ["jobs"]})
     queue.deployment.sprawlctl("backup", "create", folder / "backup", "-n", queue.node.url)
     queue.deployment.restore("restored", "backup", "restore", folder / "backup")
     time.sleep(_CLEANER_PASS_S)

@@ -105,7 +105,9 @@ async def authorize_change(it: Execution, target: MessageTarget, verb: str) -> C
         with suppress(Expired, NotFound):
             status = await explain_job(it, job, name)
             if status.state != "unknown" and not status.redriven and job.is_known_to(name):
-                return Change(job.origin, [name], hidden=hidden)
+                if status.state in _UNSETTLED_STATES:
+                    return Change(job.origin, [name], hidden=hidden)
+                return Change(job.origin, [], {name: status.state}, hidden)
     # A search can take a job's message from its history, without noticing its removal.
     if job.message is not None and not (names and job.histories.keys() >= {*names}):
         return Change(job.id, names, hidden=hidden)

@@ -6,6 +6,7 @@ only once in a retention period, however many jobs are suspended.
 
 import asyncio
 import logging
+from contextlib import suppress
 from itertools import batched
 from typing import Final, Literal
 from weakref import WeakKeyDictionary
@@ -26,7 +27,7 @@ from sprawl.client.message import Message
 from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict, SprawlError, Unavailable
+from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
 from sprawl.limits import STEPS_DISK_PERCENT, STEPS_RETENTION_S
 from sprawl.system.clock import SECOND_NS
 
@@ -58,7 +59,7 @@ class StepCleaner:
         self._tiers: Final = tiers
         self._delivery: Final = delivery
         self._steps: Final = steps
-        self._recovery: Final = SignalRecovery(steps)
+        self._recovery: Final = SignalRecovery(steps, self._is_subscribed)
         self._lock: Final = asyncio.Lock()
         # The size of each topic after a pass that could not bring it below its share.
         self._live_bytes: dict[str, int] = {}
@@ -112,7 +113,10 @@ class StepCleaner:
             or (partition := self._partition(store)) is None
         ):
             return
-        await self._recovery.check(store, partition, self._view.first_epoch)
+        if self._engine.has_all_metadata:
+            (slot,) = self._view.cluster.slots([store.live.slot])
+            with suppress(Timeout, Unavailable):
+                await self._recovery.check(store, partition, slot.epoch)
         # Finished jobs do not make a topic grow, so the size that a pass has left is slowly forgotten.
         live_bytes = self._live_bytes[store.topic]
         self._live_bytes[store.topic] = int(live_bytes * _DECAY)
@@ -133,6 +137,7 @@ class StepCleaner:
             while offset < end:
                 if not self._engine.has_all_metadata:
                     raise Unavailable("some slots have no leader", retry_after_s=1)
+                self._require_no_backup()
                 router, headers = store.explainer.router, {FIRST_HEADER: "1"}
                 page = await read_partition(router, store.topic, 0, offset, headers)
                 if page.next_offset <= offset:
@@ -158,7 +163,9 @@ class StepCleaner:
                 if now is None or (goal == "space" and now["bytes"] <= size_bytes):
                     return
             if self._tiers.cloud is not None and (now := self._partition(store)) is not None:
-                self._awaited_uploads[store] = offset, now["high_offset"]
+                # A pass that has waited for an erasure must not shorten its purge.
+                earlier, _ = self._awaited_uploads.get(store, (0, 0))
+                self._awaited_uploads[store] = max(earlier, offset), now["high_offset"]
 
     async def _purge_if_uploaded(self, store: StepStore) -> bool:
         """Complete a pass unless a restore from the bucket would lose its rewrites. Return False if so."""
@@ -170,13 +177,17 @@ class StepCleaner:
             if offset < end and next(ends, end) < end:
                 return False
             await self._purge(store, offset)
-            self._awaited_uploads.pop(store, None)
-        return True
+            if self._awaited_uploads.get(store) == awaited:
+                del self._awaited_uploads[store]
+        return store not in self._awaited_uploads
 
-    async def _purge(self, store: StepStore, offset: int) -> None:
+    def _require_no_backup(self) -> None:
         if (disk := self._tiers.disk) is not None and disk.pins.is_backup_running():
             # A backup reads the purges after it has fixed the end of the log.
             raise Unavailable("waiting for a backup", retry_after_s=1)
+
+    async def _purge(self, store: StepStore, offset: int) -> None:
+        self._require_no_backup()
         store.require_owner()
         self._engine.topics.purge(store.topic, [offset])
         await store.explainer.disk.synced(self._engine.mark())

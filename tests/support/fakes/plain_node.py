@@ -46,7 +46,6 @@ class PlainView:
     started_ns: int = START_NS
     state: Literal["starting", "ready", "draining"] = "ready"
     storage_type_effective: str = "memory"
-    first_epoch: int = 1
     is_rehearsal: bool = False
     disk_path: str = "./data/7946"
     kafka_address: str = ""
