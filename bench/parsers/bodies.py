@@ -34,6 +34,7 @@ EXAMPLES: Final[dict[str, dict[str, Any]]] = {
     **dict.fromkeys(("ack", "nack", "extend", "term", "heartbeat"), _ACKS),
     "set_key_override": {"key": "k", "paused": True},
     "wait_for_jobs": {"jobs": [{"id": "x"}], "wait_s": 0},
+    "signal_job": {"name": "s"},
     "put_reply": {"json": 0},
     "receive_reply": {"secret": "s" * 16},
     "create_ticket": {"topics": ["n#"]},

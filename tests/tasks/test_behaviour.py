@@ -4,8 +4,6 @@ import asyncio
 import enum
 import threading
 import time
-import uuid
-from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -16,79 +14,13 @@ import pydantic
 import pytest
 
 from sprawl.errors import Conflict, HandlerFailed, InvalidRequest, NotFound, Timeout, TooLarge
-from sprawl.tasks import App, InvalidArguments, PermanentFailure, RetryAfter, current_job
-from sprawl.testing import TaskHarness
-from tests.support.nodes.cluster import Nodes, close_and_report
+from sprawl.tasks import InvalidArguments, PermanentFailure, RetryAfter, current_job
 from tests.support.polling import TIMEOUT_S, until
-from tests.tasks.workers import running
+from tests.tasks.systems import app, four_nodes, system
+
+__all__ = ["app", "four_nodes", "system"]  # fixtures
 
 HOUR_S = 3600
-
-
-class InMemory:
-    def __init__(self, stack):
-        self.app = App("shop")
-        self._harness = stack.enter_context(TaskHarness(self.app))
-
-    def start_worker(self, **options):
-        """Do nothing, because a wait for a result runs the jobs."""
-
-    def run_until(self, condition):
-        for _ in range(TIMEOUT_S * 10):
-            if condition():
-                return
-            self._harness.advance(0.1)
-        raise AssertionError("the condition was not met")
-
-    def now(self):
-        return self._harness.now
-
-
-class OnNodes:
-    def __init__(self, stack, nodes):
-        self.app = App(f"shop-{uuid.uuid4().hex[:8]}", urls=[node.url for node in nodes])
-        self._stack = stack
-        stack.callback(self.app.close)
-
-    def start_worker(self, **options):
-        self._stack.enter_context(running(self.app, **options))
-
-    def run_until(self, condition):
-        until(condition)
-
-    def now(self):
-        return datetime.now(UTC)
-
-
-@pytest.fixture(scope="module")
-def four_nodes(tmp_path_factory):
-    from tests.support.nodes.sharded import start_sharded  # Python 3.15 cannot import this.
-
-    folder = tmp_path_factory.mktemp("cluster")
-    for nodes in close_and_report(Nodes(folder, no_failover=True), folder):
-        yield start_sharded(nodes, 4)
-
-
-@pytest.fixture(
-    params=[
-        "harness",
-        pytest.param("node", marks=pytest.mark.medium),
-        pytest.param("cluster", marks=pytest.mark.long),
-    ]
-)
-def system(request):
-    with ExitStack() as stack:
-        if request.param == "harness":
-            yield InMemory(stack)
-        elif request.param == "node":
-            yield OnNodes(stack, [request.getfixturevalue("node")])
-        else:
-            yield OnNodes(stack, request.getfixturevalue("four_nodes"))
-
-
-@pytest.fixture
-def app(system):
-    return system.app
 
 
 @pytest.fixture

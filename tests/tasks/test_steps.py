@@ -23,7 +23,7 @@ from sprawl.tasks import (
 )
 from sprawl.testing import TaskHarness
 from tests.support.polling import TIMEOUT_S, until
-from tests.tasks.test_behaviour import app, four_nodes, system
+from tests.tasks.systems import app, four_nodes, system
 
 __all__ = ["app", "four_nodes", "system"]  # fixtures
 

@@ -26,6 +26,7 @@ from sprawl.tasks.django.discovery import find_task, import_task_modules
 from sprawl.tasks.django.results import Invocation, Outcome, add_status, new_result, update
 from sprawl.tasks.signature import InvalidArguments
 from sprawl.tasks.task import TaskOptions
+from sprawl.util.decoding import prepared
 
 _TASK_OPTIONS: Final = ("max_attempts", "retry", "timeout_s")
 _OPTIONS: Final = ("app", "client", "outbox", *_TASK_OPTIONS)
@@ -147,7 +148,7 @@ class DjangoApp(App):
             # This waits for the record of the ack, which can follow the state in a cluster.
             with suppress(HandlerFailed, msgspec.ValidationError):
                 waiting = broker.result(queue, job_id, bounds.CALL_TIMEOUT_S, in_outbox=False)
-                outcome = msgspec.convert(broker.call(waiting), Outcome)
+                outcome = msgspec.convert(broker.call(waiting), prepared(Outcome))
             if status.result is None:
                 status = self._status(queue, job_id)
         if outcome is not None:
@@ -211,6 +212,6 @@ def _check_arguments(task: Task, call: Invocation) -> None:
 def _decode_invocation(payload: bytes) -> Invocation:
     """Decode a payload. An invalid one has no arguments."""
     try:
-        return msgspec.json.decode(payload, type=Invocation)
+        return msgspec.json.decode(payload, type=prepared(Invocation))
     except ValueError, RecursionError:
         return Invocation()

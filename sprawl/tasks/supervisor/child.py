@@ -31,6 +31,7 @@ from sprawl.tasks.supervisor.channel import (
 from sprawl.tasks.supervisor.journal import Journal
 from sprawl.tasks.supervisor.loading import StartError, configure_logging, load_application
 from sprawl.tasks.supervisor.monitor import Monitor, peak_bytes
+from sprawl.util.decoding import prepared
 
 
 def main(encoded_settings: str, *descriptors: str) -> None:
@@ -40,7 +41,7 @@ def main(encoded_settings: str, *descriptors: str) -> None:
         os.set_inheritable(number, False)
     _end_with_supervisor(lifeline)
     faulthandler.enable()
-    settings = msgspec.json.decode(encoded_settings, type=Settings)
+    settings = msgspec.json.decode(encoded_settings, type=prepared(Settings))
     with socket.socket(fileno=connection) as supervisor:
         try:
             worker = _create_worker(settings)

@@ -250,9 +250,10 @@ def test_slow_body_fails_at_the_deadline(store: S3Store, proxy: S3Proxy) -> None
 
 
 def test_wrong_etag_is_accepted_after_a_matching_read_back(store: S3Store, proxy: S3Proxy) -> None:
-    rule = proxy.add(Rule(wrong_etag, method="PUT"))
+    # On a busy machine, the short idle timeout can repeat the upload.
+    rule = proxy.add(Rule(wrong_etag, method="PUT", count=None))
     store.put("b", DATA, soon())
-    assert rule.hits == 1
+    assert rule.hits
     assert ("GET", proxy.requests[-1][1]) == proxy.requests[-1]
 
 

@@ -97,7 +97,9 @@ class Scenario:
     def steps(self, state, count_max=3):
         live, start = self.live, (0, 0, 0)
         while start is not None:
-            step = live.native.list_messages((state, None), start, count_max, None, live.now_ns())
+            step = live.native.list_messages(
+                (state, None, None), start, count_max, None, live.now_ns()
+            )
             yield [record.state.position[2] for record in step.records]
             start = step.next_position
 

@@ -16,6 +16,7 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.job_steps import OutputEvent
 from sprawl.client.job_timeline import TimelineEntry
 from sprawl.errors import HandlerFailed
+from sprawl.util.decoding import prepared
 
 
 @click.command()
@@ -45,7 +46,7 @@ def signal(
     """
     try:
         # Decoding the value would round large numbers.
-        given = msgspec.json.decode(value, type=msgspec.Raw)
+        given = msgspec.json.decode(value, type=prepared(msgspec.Raw))
     except ValueError as error:
         raise click.UsageError(f"VALUE must be JSON, such as '\"text\"' or 7: {error}") from error
 
