@@ -115,8 +115,7 @@ cdef class QueueDriver:
             if (request := self.requests.get(target)) is not None:
                 (request.on_turn or request.queue.owner.take_turn)(request)
         elif kind == WRITE:
-            self.is_write_due = True
-            get_running_loop().call_soon(self._flush_if_due)
+            self.flush_soon()
         elif kind == TIMER:
             if self.alarm is not None:
                 self.alarm.cancel()
@@ -149,6 +148,11 @@ cdef class QueueDriver:
             self.is_write_due |= <bint>self.native.lease_uncommitted(queues, self.times())
         self._flush_if_due()
         self.dispatch()
+
+    cdef int flush_soon(self) except -1:
+        self.is_write_due = True
+        get_running_loop().call_soon(self._flush_if_due)
+        return 0
 
     def _flush_if_due(self):
         if self.is_write_due:
@@ -215,6 +219,9 @@ cdef class Queue:
             self.driver.busy.add(self.owner)
             if payload and self.driver.on_activity is not None:
                 self.driver.on_activity()
+            if payload and not self.driver.is_write_due and self.is_awaited():
+                # A deferred ack would delay the job's result.
+                self.driver.flush_soon()
         elif kind == WATCH:
             if self.watch_target is not None:
                 (self.driver.watcher.resume if payload else self.driver.watcher.suspend)(self.watch_target)
@@ -233,6 +240,10 @@ cdef class Queue:
             if replies is None or not replies.offer_outcomes(owner.native, owner.creator or None, payload):
                 owner.on_nacked(owner)
         return 0
+
+    cdef bint is_awaited(self) except -1:
+        replies = self.driver.replies
+        return replies is not None and self.owner.name in replies.waiters.histories
 
     cdef Request add_request(self, object request_id):
         cdef Request request = Request.__new__(Request)

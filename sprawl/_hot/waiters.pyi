@@ -12,6 +12,10 @@ class Waiters:
 
     @property
     def by_key(self) -> dict[Hashable, dict[asyncio.Future[Any], None]]: ...
+    @property
+    def histories(self) -> dict[str, asyncio.Task[None]]:
+        """The task that follows each subscription's history. Its acks are not deferred meanwhile."""
+
     def add(self, key: Hashable, waiter: asyncio.Future[Any]) -> None: ...
     def remove(self, key: Hashable, waiter: asyncio.Future[Any]) -> None:
         """Remove a waiter, whether or not it is done."""

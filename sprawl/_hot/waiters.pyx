@@ -4,9 +4,11 @@
 
 cdef class Waiters:
     cdef readonly dict by_key
+    cdef readonly dict histories
 
     def __cinit__(self):
         self.by_key = {}
+        self.histories = {}
 
     def add(self, key, waiter):
         self.by_key.setdefault(key, {})[waiter] = None

@@ -6,6 +6,7 @@ import time
 from functools import partial
 from http.client import HTTPConnection
 from pathlib import Path
+from statistics import median
 from typing import Any, Final
 
 import httpx
@@ -56,6 +57,9 @@ class _Queue:
         headers = {"Pull-Id": pull_id, "Content-Type": "application/json"}
         return self._send(f"{_SUBSCRIPTION}:pull", body, headers)
 
+    def wait(self, job_id: str) -> HTTPConnection:
+        return self._send(f"/v1/messages/{job_id}:status?wait_s=10", "", {}, "GET")
+
     def stall(self) -> float:
         """Stall the syncs, and return the time at which they resume."""
         for node in self.deployment.nodes:
@@ -89,6 +93,24 @@ def job_takes_one_commit(nodes: SimulatedNodes, _: Path, *, count: int, **option
         _response(publish)
     commits = queue.commits_count() - before
     assert commits <= 1.2 * jobs_count, f"{jobs_count} jobs took {commits} commits"
+
+
+def awaited_ack_is_not_deferred(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
+    """An ack in a pull that finds no job would otherwise be written after 20 ms."""
+    queue, delays_s = _Queue(nodes, count, history=True), []
+    for number in range(9):
+        _response(queue.publish())
+        (job,) = _response(queue.pull(str(number)))["messages"]
+        wait = queue.wait(job["id"])
+        time.sleep(0.5)
+        began_s, pull = (
+            time.monotonic(),
+            queue.pull(f"a{number}", wait_s=1, ack_ids=[job["ack_id"]]),
+        )
+        assert _response(wait)["state"] == "acknowledged"
+        delays_s.append(time.monotonic() - began_s)
+        _response(pull)
+    assert median(delays_s) < 0.02, delays_s
 
 
 def job_waits_for_its_sync(
@@ -173,6 +195,7 @@ JOB_COMMIT_SCENARIOS: Final = {
         "filtered_job_takes_one_commit": partial(
             job_takes_one_commit, filter={"headers": {"tenant": "a"}}
         ),
+        "awaited_ack_is_not_deferred": awaited_ack_is_not_deferred,
         "job_waits_for_its_sync": job_waits_for_its_sync,
         "repeated_pull_waits_for_the_sync": partial(job_waits_for_its_sync, is_repeated=True),
         "edit_keeps_an_unsynced_job": edit_keeps_an_unsynced_job,

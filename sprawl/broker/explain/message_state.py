@@ -18,8 +18,9 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired, NotFound
 
-_HISTORY_POLL_S: Final = 0.01
-_HISTORY_POLLS_MAX: Final = 50
+# Each pause is longer than the last by this time. They add up to half a second.
+_HISTORY_POLL_S: Final = 0.001
+_HISTORY_POLLS_MAX: Final = 32
 NO_RECORD: Final = MessageState("missing", detail="the offset has no record")
 """The state of an offset for which a retry would find no message either."""
 
@@ -104,12 +105,12 @@ def _unrecorded_cause(live: LiveSubscription, request: Inspect) -> str:
 async def _await_history(live: LiveSubscription, request: Inspect) -> bool:
     """If the request asks for it, wait briefly for a message's records. Return True once they are stored."""
     position = request.topic_id, request.partition, request.offset
-    for _ in range(_HISTORY_POLLS_MAX * request.awaits_history):
+    for number in range(_HISTORY_POLLS_MAX * request.awaits_history):
         if live.is_closed or not live.native.awaits_history(position):
             return not live.is_closed
         # Without replicas, the next write of the progress appends the history.
         await asyncio.shield(live.write_soon(with_leases=True))
-        await asyncio.sleep(_HISTORY_POLL_S)
+        await asyncio.sleep(_HISTORY_POLL_S * (number + 1))
     return False
 
 

@@ -63,7 +63,7 @@ class HistoryWatches:
         self.is_draining = False
         self._connect: Final = connect
         self._spawn: Final = spawn
-        self._tasks: Final[dict[str, asyncio.Task[None]]] = {}
+        self._tasks: Final = waiters.histories
         self._due: Final[deque[asyncio.Future[None]]] = deque()
         self._counts_by_client: Final = Counter[str]()
         self._count = 0

@@ -1,4 +1,4 @@
-"""A killed, hung or recycled process, 100 times under load: no task is lost, and no neighbour uses an attempt."""
+"""Processes that are killed, hang or are recycled under load: no task is lost, and no neighbour uses an attempt."""
 
 import os
 import random
@@ -15,7 +15,8 @@ from tests.tasks.command.deployment import is_alive
 __all__ = ["nodes"]  # fixtures
 
 FAULTS = ("kill", "segfault", "sleep", "gil", "leak")
-FAULTS_COUNT = 100
+# A hundred take ten minutes.
+FAULTS_COUNT = int(os.environ.get("SPRAWL_WORKER_FAULTS") or 20)
 
 
 def enqueue_load(shop, count):
