@@ -35,6 +35,7 @@ EXAMPLES: Final[dict[str, dict[str, Any]]] = {
     "set_key_override": {"key": "k", "paused": True},
     "wait_for_jobs": {"jobs": [{"id": "x"}], "wait_s": 0},
     "signal_job": {"name": "s"},
+    "apply_steps": {"jobs": [{"ack_id": "x"}]},
     "put_reply": {"json": 0},
     "receive_reply": {"secret": "s" * 16},
     "create_ticket": {"topics": ["n#"]},
