@@ -421,7 +421,7 @@ class Worker:
         name, lease, runner = source.subscription.name, message.lease, self._runner
         reply_id = None if runner is None else reply_id_of(message)
         failure = reply = raised = None
-        # A requester is told of a failure, so a retry must not succeed unnoticed.
+        # A requester gets the failure, so a retry must not succeed unnoticed.
         is_final = reply_id is not None
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
