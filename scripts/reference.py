@@ -9,18 +9,26 @@ import posixpath
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from types import ModuleType
+from typing import Any
 
 import click
+import http_reference
 import msgspec
+import yaml
 from generated_files import ROOT, replace_between, update
+from markup import code, table
 
 from sprawl import errors, limits
 from sprawl.background.supervisor import Supervisor
+from sprawl.broker.diagnosis import group_rules, topic_rules
+from sprawl.broker.diagnosis import rules as subscription_rules
+from sprawl.broker.diagnosis import service as diagnosis_service
 from sprawl.cli.ctl.app import root
+from sprawl.cluster.diagnosis import PROBLEMS
 from sprawl.configs.setting import Object, Setting
 from sprawl.configs.subscription import SUBSCRIPTION_SETTINGS
 from sprawl.configs.topic import TOPIC_SETTINGS
-from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.metrics.labeled import (
     backup_family,
     labeled_families,
@@ -33,18 +41,6 @@ from sprawl.settings.table import TABLE
 
 # The flags of a command-line option, and its help text.
 Option = tuple[str, str]
-
-
-def table(heads: Iterable[str], rows: Iterable[Iterable[object]]) -> str:
-    """A Markdown table."""
-    heads = list(heads)
-    lines = [heads, ["---"] * len(heads), *rows]
-    cells = ([str(cell).replace("|", "\\|").replace("\n", " ") for cell in line] for line in lines)
-    return "\n".join("| " + " | ".join(line) + " |" for line in cells)
-
-
-def code(text: object) -> str:
-    return f"`{text}`" if text not in ("", None) else ""
 
 
 def settings() -> str:
@@ -173,37 +169,31 @@ def bounds() -> str:
     return "\n\n".join(parts) + "\n"
 
 
-# Errors that so many endpoints return that the page names them once.
-GENERAL_ERRORS = """
-    bad_json invalid_member missing_member invalid_parameter invalid_topic topic_not_found
-    subscription_not_found forbidden not_available unavailable"""
+def diagnoses(*modules: ModuleType) -> str:
+    """Return the table of the codes that the docstrings of some rules report."""
+    source = "".join(map(inspect.getsource, modules)).replace("``", "`")
+    rules = re.findall(r"Report (`\w+`) if (.+?)\.(?=\n|\"\"\")", source, re.DOTALL)
+    return table(("Code", "Reported if"), ((name, " ".join(text.split())) for name, text in rules))
 
 
-def endpoints() -> str:
-    general = GENERAL_ERRORS.split()
-    routes: dict[tuple[str, ...], list[str]] = {}
-    for e in ENDPOINTS:
-        description = (
-            e.summary,
-            e.permission or "",
-            ", ".join(code(p.name) for p in e.parameters),
-            ", ".join(code(name) for name in e.errors if name not in general),
-        )
-        routes.setdefault(description, []).append(code(f"{e.method} {e.path}"))
-    rows = ((", ".join(aliases), *description) for description, aliases in routes.items())
-    heads = (
-        "Endpoint",
-        "Purpose",
-        "[Permission](access-control.md#permissions)",
-        "Parameters",
-        "Specific errors",
-    )
-    return (
-        "# Endpoints\n\n`GET /openapi.json` returns these endpoints with their schemas and"
-        " [errors](errors.md). The table omits the errors that many endpoints share: "
-        f"{', '.join(map(code, general))}."
-        f"\n\n{table(heads, rows)}\n"
-    )
+def problem_codes() -> str:
+    cluster = ((code(name), one.severity, one.condition) for name, one in PROBLEMS.items())
+    parts = [
+        "# Problem codes",
+        (
+            "[`sprawlctl doctor`](../monitoring.md) and the console report these codes, each with its"
+            " details and a remedy. The codes of failed requests are under [Errors](errors.md)."
+        ),
+        "## Cluster",
+        table(("Code", "Severity", "Condition"), cluster),
+        "## Subscriptions",
+        diagnoses(subscription_rules, diagnosis_service),
+        "## Topics",
+        diagnoses(topic_rules),
+        "## Consumer groups",
+        diagnoses(group_rules),
+    ]
+    return "\n\n".join(parts) + "\n"
 
 
 def commands(group: click.Group, parent: click.Context) -> Iterator[click.Context]:
@@ -319,6 +309,12 @@ def valid_values(setting: Setting) -> str:
     return f"{span} {setting.unit}".strip()
 
 
+def replace_table(page: str, heading: str, text: str) -> str:
+    """Return a handwritten page with ``text`` in place of the table of fields under a heading."""
+    before = rf"## {heading}\n.*?(?=\| Field)"
+    return replace_between(f"docs/reference/{page}", before, r"\n(?!\|)", text)
+
+
 def settings_table(page: str, heading: str, settings: tuple[Setting, ...]) -> str:
     """Replace the table under a heading. An object with a link is described on that page."""
     linked = {one.name for one in settings if isinstance(one.type, Object) and one.link}
@@ -337,11 +333,12 @@ def settings_table(page: str, heading: str, settings: tuple[Setting, ...]) -> st
         )
         rows.append((code(one.name), code(default.strip('"')), valid_values(one), meaning))
     text = table(("Field", "Default", "Values", "Meaning"), rows)
-    before = rf"## {heading}\n.*?(?=\| Field)"
-    return replace_between(f"docs/reference/{page}", before, r"\n(?!\|)", text)
+    return replace_table(page, heading, text)
 
 
 CRDS = "deploy/helm/sprawl/crds"
+# Fields of a cluster that have the format of the same field in a pod.
+UNEXPANDED_FIELDS = {"env", "resources"}
 # Mistakes that the API server can reject before the operator sends them to a node.
 RESOURCE_RULES: dict[str, dict[str, object]] = {
     "topics": {
@@ -380,11 +377,35 @@ def custom_resource(plural: str, settings: tuple[Setting, ...]) -> str:
     return replace_between(f"{CRDS}/{plural}.yaml", "# Generated[^\n]*\n", " {12}status:", text)
 
 
+def cluster_fields(schema: dict[str, Any], prefix: str = "") -> Iterator[tuple[str, ...]]:
+    """Yield a row for each field of the cluster resource, and for each object with a description."""
+    for name, field in schema["properties"].items():
+        inner = field.get("items", field)
+        is_expanded = "properties" in inner and name not in UNEXPANDED_FIELDS
+        if not is_expanded or "description" in field:
+            default = "" if is_expanded else json.dumps(field.get("default", "")).strip('"')
+            shown = "required" if name in schema.get("required", ()) else code(default)
+            choices = ", ".join(map(code, field.get("enum", ())))
+            yield code(prefix + name), shown, choices, field.get("description", "")
+        if is_expanded:
+            yield from cluster_fields(inner, f"{prefix}{name}.")
+
+
+def cluster_resource_table() -> str:
+    definition = yaml.safe_load((ROOT / CRDS / "sprawlclusters.yaml").read_text("utf-8"))
+    spec = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]
+    text = table(("Field", "Default", "Values", "Meaning"), cluster_fields(spec))
+    return replace_table("kubernetes.md", "SprawlCluster", text)
+
+
 PAGES: dict[str, Callable[[], str]] = {
     "docs/reference/settings.md": settings,
     "docs/reference/errors.md": registry,
     "docs/reference/limits.md": bounds,
-    "docs/reference/endpoints.md": endpoints,
+    "docs/reference/problem-codes.md": problem_codes,
+    "docs/reference/endpoints.md": http_reference.endpoints,
+    "docs/reference/schemas.md": http_reference.schemas,
+    "docs/reference/kubernetes.md": cluster_resource_table,
     "docs/reference/cli.md": cli,
     "docs/reference/metrics.md": metrics,
     "docs/reference/topics.md": lambda: settings_table("topics.md", "Settings", TOPIC_SETTINGS),

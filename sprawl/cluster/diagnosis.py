@@ -29,164 +29,246 @@ _FREE_SPACE: Final = (
     "Free or add disk space, raise SPRAWL_STORAGE_DISK_MAX_SIZE if it is set, or shorten retention."
 )
 
-PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
-    "no_quorum": ("critical", "Start the missing nodes or restore the network between them."),
-    "log_corrupt": (
+
+class ProblemKind(NamedTuple):
+    """A problem code's severity, its description in the manual, and the remedy in a report."""
+
+    severity: Severity
+    condition: str
+    action: str
+
+
+PROBLEMS: Final[Mapping[str, ProblemKind]] = {
+    "no_quorum": ProblemKind(
         "critical",
+        "The responding node cannot reach a quorum.",
+        "Start the missing nodes or restore the network between them.",
+    ),
+    "log_corrupt": ProblemKind(
+        "critical",
+        "Slots have no leader because most of their logs are corrupt.",
         (
             "Start all nodes, so that they can repair each other. If that does not help, restore a "
             "backup, or give up the messages with: sprawlctl cluster accept-data-loss"
         ),
     ),
-    "leaderless_slots": (
+    "leaderless_slots": ProblemKind(
         "critical",
+        "Slots have no leader, or an unreachable one.",
         "Wait a few seconds for failover. If this persists, start the nodes that are down.",
     ),
-    "node_down": (
+    "node_down": ProblemKind(
         "critical",
+        "A member has failed or was stopped.",
         "Restart the node. If it is permanently lost, run: sprawlctl cluster remove {node_id}",
     ),
-    "mtu_mismatch": (
+    "mtu_mismatch": ProblemKind(
         "critical",
+        "The network drops a node's full-sized packets, so it has no links.",
         "Set the MTU of the node's interface to that of the network, and allow ICMP between nodes.",
     ),
-    "node_unresponsive": (
+    "node_unresponsive": ProblemKind(
         "critical",
+        "The link to a member has closed or timed out.",
         "Check that the node is running, is not overloaded, and is reachable on its cluster port.",
     ),
-    "data_lost": (
+    "data_lost": ProblemKind(
         "critical",
+        "No node has an intact copy of the named offsets, or their segment is missing or corrupt.",
         (
             "Readers get a gap, and subscriptions skip the messages. Put a named object back, "
             "publish the messages again or restore a backup. Check the disks, or the bucket's "
             "lifecycle rules. This clears once retention or a purge has removed those offsets."
         ),
     ),
-    "data_archived": (
+    "data_archived": ProblemKind(
         "critical",
+        "The named offsets are in an archived segment.",
         (
             "Reads of those offsets fail. Restore the objects, copy them to a storage class with "
             "instant access, and remove the lifecycle rule. Or purge the messages."
         ),
     ),
-    "disk_full": ("critical", _FREE_SPACE),
-    "bucket_unreachable": (
+    "disk_full": ProblemKind(
+        "critical", "A node rejects publishes for lack of space.", _FREE_SPACE
+    ),
+    "bucket_unreachable": ProblemKind(
         "critical",
+        "A node cannot use the bucket.",
         "Check the object store, the bucket and the node's S3 endpoint and credentials.",
     ),
-    "bucket_fenced": (
+    "bucket_fenced": ProblemKind(
         "critical",
+        "Another cluster owns the bucket prefix.",
         "Another cluster owns the bucket prefix. Retire this one, or run: sprawlctl tier fork",
     ),
-    "certificate_expired": (
+    "certificate_expired": ProblemKind(
         "critical",
+        "A node's certificate was not renewed.",
         "Renew it, for example with sprawlctl secure renew, and copy it to the node.",
     ),
-    "link_down": (
+    "link_down": ProblemKind(
         "warning",
+        "Two running members have no link to each other, so one more failure may stop writes.",
         "Check the network, firewall and peer certificates between these nodes (TCP cluster port).",
     ),
-    "commits_stalled": (
+    "commits_stalled": ProblemKind(
         "warning",
+        "A leader committed nothing and gave up its slots.",
         "Check the node's network and log. It leads again after a backoff, or after a restart.",
     ),
-    "clock_suspect": ("warning", "{remedy}"),
-    "node_stalled": ("warning", "Check the node's log, disk and clock."),
-    "under_replicated_slots": (
+    "clock_suspect": ProblemKind("warning", "A node does not follow its system clock.", "{remedy}"),
+    "node_stalled": ProblemKind(
         "warning",
+        "A node cannot lead: its disk hangs or lacks space, its clock is wrong, or it is resyncing.",
+        "Check the node's log, disk and clock.",
+    ),
+    "under_replicated_slots": ProblemKind(
+        "warning",
+        "Slots have fewer healthy replicas than the cluster should keep, normally three.",
         "Restore the affected nodes and let them catch up before you stop another node.",
     ),
-    "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
-    "disk_nearly_full": ("warning", _FREE_SPACE),
-    "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
-    "finished_jobs_kept": ("warning", "Remove the cause before the topic fills the disk."),
-    "history_evicted": (
+    "replica_lagging": ProblemKind(
         "warning",
+        "A follower has lagged for 5 s and lacks more than 1,000 log entries.",
+        "If it does not catch up, check the node's disk and network.",
+    ),
+    "disk_nearly_full": ProblemKind(
+        "warning", "The disk tier is at 80% of its limit, or its volume is 90% full.", _FREE_SPACE
+    ),
+    "disk_filling": ProblemKind(
+        "warning",
+        "The disk tier will reject publishes within six hours.",
+        "Find the topics and a retention limit with: sprawlctl capacity",
+    ),
+    "finished_jobs_kept": ProblemKind(
+        "warning",
+        "Acknowledged retention has been unable to find a partition's finished jobs for 15 s.",
+        "Remove the cause before the topic fills the disk.",
+    ),
+    "history_evicted": ProblemKind(
+        "warning",
+        "In the last hour, job histories exceeded their share of the disk.",
         (
             "Older jobs have no status or result. Shorten the retention of the largest .history "
             "topics, store smaller results, or add disk space."
         ),
     ),
-    "outcomes_dropped": (
+    "outcomes_dropped": ProblemKind(
         "warning",
+        "In the last hour, the node dropped history records or replies that it could not store.",
         "Free disk space. The node's log names the subscriptions, and any other cause.",
     ),
-    "bucket_index_large": (
+    "bucket_index_large": ProblemKind(
         "warning",
+        "The bucket's index takes over 25% of the disk limit.",
         "Uploads cannot free the index. Raise -diskMaxSize to at least four times its size.",
     ),
-    "disk_corrupt": ("warning", "Check the disk. GET /v1/tiers on the node lists the ranges."),
-    "corrupt_batch_omitted": (
+    "disk_corrupt": ProblemKind(
         "warning",
+        "Part of a node's log is unreadable.",
+        "Check the disk. GET /v1/tiers on the node lists the ranges.",
+    ),
+    "corrupt_batch_omitted": ProblemKind(
+        "warning",
+        "An upload omitted a corrupt batch of a compacted topic.",
         (
             "Readers can see older values of its keys. Publish the values again or restore a backup. "
             "A purge of those offsets clears this."
         ),
     ),
-    "transaction_discarded": (
+    "transaction_discarded": ProblemKind(
         "warning",
+        "A partition aborted a transaction that may have lost its marker.",
         "If the producer committed it, publish those messages again. A restart clears this.",
     ),
-    "commit_discarded": (
+    "commit_discarded": ProblemKind(
         "warning",
+        "A single node dropped its last commit as a torn write when it started.",
         (
             "This is harmless after a power failure. If the disk is faulty, publish the last "
             "messages before the restart again, with their idempotency keys. This clears after a day."
         ),
     ),
-    "subscription_invalid": (
+    "subscription_invalid": ProblemKind(
         "warning",
+        "A subscription's record is invalid, which can stop retention.",
         "Delete it with: sprawlctl subscription delete NAME, and create it again.",
     ),
-    "old_transaction": (
+    "old_transaction": ProblemKind(
         "warning",
+        "A transaction has held back readers for two minutes.",
         (
             "Find it with: sprawlctl transaction ls. Restart its producer, wait for its timeout, "
             "or run: sprawlctl transaction abort ID"
         ),
     ),
-    "uploads_blocked": (
+    "uploads_blocked": ProblemKind(
         "warning",
+        "An open transaction delays the upload of its partitions.",
         "Wait for the transaction to end, or run: sprawlctl transaction abort ID",
     ),
-    "cloud_tier_pending": (
+    "cloud_tier_pending": ProblemKind(
         "warning",
+        "The cloud tier is not yet enabled on every node.",
         "Continue the rolling restart. Uploads start once every node has the cloud tier.",
     ),
-    "uploads_failing": ("warning", "Check the node's log and the permissions on the bucket."),
-    "bucket_rule_harmful": (
+    "uploads_failing": ProblemKind(
         "warning",
+        "The bucket is reachable, but the last upload step failed or the node may not write.",
+        "Check the node's log and the permissions on the bucket.",
+    ),
+    "bucket_rule_harmful": ProblemKind(
+        "warning",
+        "A lifecycle rule or Object Lock applies to the cluster's objects.",
         "Exclude the prefix from the rule, and limit the stored data with topic retention instead.",
     ),
-    "job_failing": ("warning", "The node retries the task. Search the node's log for its name."),
-    "auth_files_differ": ("warning", "Give every node the same auth file and JWT settings."),
-    "settings_differ": (
+    "job_failing": ProblemKind(
         "warning",
+        "A background task keeps failing, and is retried.",
+        "The node retries the task. Search the node's log for its name.",
+    ),
+    "auth_files_differ": ProblemKind(
+        "warning",
+        "Nodes have different auth files or JWT settings.",
+        "Give every node the same auth file and JWT settings.",
+    ),
+    "settings_differ": ProblemKind(
+        "warning",
+        "Nodes differ in a setting that must agree.",
         (
             "Give every node the same value. During the rolling restart, run: "
             "sprawlctl doctor --ignore settings_differ"
         ),
     ),
-    "limit_nearly_reached": ("warning", "{remedy}"),
-    "quota_nearly_reached": ("warning", "{remedy}"),
-    "quota_unmeasurable": (
+    "limit_nearly_reached": ProblemKind(
+        "warning", "A node uses 80% or more of a limit.", "{remedy}"
+    ),
+    "quota_nearly_reached": ProblemKind(
+        "warning", "A user's topics use 80% or more of a quota.", "{remedy}"
+    ),
+    "quota_unmeasurable": ProblemKind(
         "warning",
+        "A user can publish to topics that its quota does not count.",
         "Name the user's topics with --manage, or remove its --partitions and --stored-bytes.",
     ),
-    "passwords_differ": (
+    "passwords_differ": ProblemKind(
         "warning",
+        "A user kept an older password for another mechanism.",
         "Replace all of them with: sprawlctl token rotate NAME --overlap 0 --password-file FILE",
     ),
-    "credential_expiring": (
+    "credential_expiring": ProblemKind(
         "warning",
+        "A user expires within 7 days.",
         "Find it with: sprawlctl token list. Renew it with: sprawlctl token rotate NAME --expires 90d",
     ),
-    "client_certificate_expiring": (
+    "client_certificate_expiring": ProblemKind(
         "warning",
+        "A client's certificate expires within 7 days.",
         'Search the node\'s log for "client certificate". Renew it, and reconnect that client.',
     ),
 }
-"""The severity and the remedy of each problem code, most urgent first."""
+"""The problem codes, most urgent first."""
 
 _QUOTA_LIMITS: Final = {
     "partition_quota_percent": "partition quota",
@@ -275,7 +357,7 @@ def diagnose(
 
 
 def _problem(code: str, detail: str, node_id: str | None = None, remedy: str = "") -> Problem:
-    severity, action = PROBLEMS[code]
+    severity, _, action = PROBLEMS[code]
     return Problem(code, severity, node_id, detail, action.format(node_id=node_id, remedy=remedy))
 
 

@@ -1,12 +1,12 @@
-"""Check the manual's links and index, and the reference tables that are written by hand."""
+"""Check the manual's links and index, and that the generated tables are complete."""
 
 import json
 import re
 import uuid
 
 import msgspec
+import pytest
 
-from sprawl.cluster.diagnosis import PROBLEMS
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from tests.support.programs.shell import ROOT
@@ -104,9 +104,19 @@ def test_subscription_options_table_has_every_field():
     assert {name.partition(".")[0] for name in documented} == _field_names(SubscriptionConfig)
 
 
-def test_problem_codes_table_has_every_code_and_its_severity():
-    documented = _first_columns("docs/reference/problem-codes.md", "Cluster")
-    assert documented == {code: severity for code, (severity, _) in PROBLEMS.items()}
+@pytest.mark.parametrize(
+    ("heading", "modules"),
+    [
+        ("Subscriptions", ["rules", "service"]),
+        ("Topics", ["topic_rules"]),
+        ("Consumer groups", ["group_rules"]),
+    ],
+)
+def test_every_diagnosis_code_is_described_by_its_rule(heading, modules):
+    source = "".join((ROOT / f"sprawl/broker/diagnosis/{name}.py").read_text() for name in modules)
+    reported = re.findall(r'(?:finding\(|Diagnosis\(|code(?:, \w+)* =)\s*"(\w+)"', source)
+    reported += re.findall(r'finding\(\s*"\w+" if .+ else "(\w+)"', source)
+    assert _first_columns("docs/reference/problem-codes.md", heading).keys() == set(reported)
 
 
 def test_producer_headers_have_the_documented_results(http):

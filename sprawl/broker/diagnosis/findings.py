@@ -1,4 +1,8 @@
-"""Build the findings of the rules for subscriptions and for consumer groups."""
+"""Build the findings of the rules for subscriptions and for consumer groups.
+
+``scripts/reference.py`` lists a rule's codes in the manual, from the sentences in its docstring that
+start with "Report".
+"""
 
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 

@@ -102,6 +102,7 @@ def diagnose_group(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _offset_out_of_range(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``offset_out_of_range`` if an offset is past the end of its partition."""
     past_end = (one for one in seen.partitions if one.is_past_end)
     if (first := min(past_end, key=lambda one: one.is_abandoned, default=None)) is None:
         return None
@@ -114,6 +115,7 @@ def _offset_out_of_range(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``no_consumer`` if messages have waited for a minute without a member or a commit."""
     # A consumer that assigns its own partitions is not a member, but it commits.
     if not (
         idle := [one for one in seen.partitions if one.lag and one.idle_s >= seen.stall_threshold_s]
@@ -138,6 +140,7 @@ def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _rebalance_stuck(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``rebalance_stuck`` if a rebalance has held up a lagging group for a minute."""
     default_s = 0 if seen.has_offsets else seen.uncommitted_s
     stalled_s = max((one.stalled_s for one in seen.partitions), default=default_s)
     if not seen.is_rebalancing or stalled_s < seen.stall_threshold_s:
@@ -151,6 +154,7 @@ def _rebalance_stuck(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``consumer_stalled`` if a lagging offset has not changed for a minute."""
     if not (stalled := [one for one in seen.stalled if one.is_committed]):
         return None
     first = max(stalled, key=lambda one: one.stalled_s)
@@ -172,6 +176,7 @@ def _consumer_stalled(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _no_commits(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``no_commits`` if a partition with lag, or an unknown lag, has no commit for a minute."""
     if not (stalled := [one for one in seen.stalled if not one.is_committed]):
         return None
     first = max(stalled, key=lambda one: one.stalled_s)
@@ -214,6 +219,7 @@ def _old_records_uncommitted(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _messages_lost(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``messages_lost`` if retention has passed an idle group's offset."""
     if not (behind := [one for one in seen.partitions if one.removed]):
         return None
     return finding(
@@ -228,6 +234,7 @@ def _messages_lost(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _offset_gap(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``offset_gap`` if a restore or a crash has skipped offsets after a committed one."""
     gaps = ((one.topic, one.partition, one.offset) for one in seen.partitions if one.precedes_gap)
     if (gap := next(gaps, seen.crossed_gap)) is None:
         return None
@@ -242,6 +249,8 @@ def _offset_gap(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _loss_imminent(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``loss_imminent`` if an unread message past half its retention age expires within 30 min."""
+
     def left_s(one: PartitionLag) -> float:
         return one.retention_s - one.lag_s
 
@@ -258,6 +267,7 @@ def _loss_imminent(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _consumer_lagging(seen: GroupObservation) -> Diagnosis | None:
+    """Report ``consumer_lagging`` if the group is a minute behind, but advancing."""
     first = max(seen.partitions, key=lambda one: one.lag_s, default=None)
     if first is None or first.lag_s < seen.stall_threshold_s:
         return None

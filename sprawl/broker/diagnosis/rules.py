@@ -135,6 +135,7 @@ def long_lease_s(config: SubscriptionConfig, health: DeliveryHealth) -> float:
 
 
 def _partition_unavailable(seen: Observation) -> Diagnosis | None:
+    """Report ``partition_unavailable`` if a partition leader does not respond."""
     if seen.stats.is_whole:
         return None
     return finding(
@@ -146,6 +147,7 @@ def _partition_unavailable(seen: Observation) -> Diagnosis | None:
 
 
 def _invalid_progress(seen: Observation) -> Diagnosis | None:
+    """Report ``invalid_progress`` if the stored progress of a partition cannot be decoded."""
     if not seen.health.has_invalid_progress:
         return None
     return finding(
@@ -157,6 +159,7 @@ def _invalid_progress(seen: Observation) -> Diagnosis | None:
 
 
 def _paused(seen: Observation) -> Diagnosis | None:
+    """Report ``paused`` if delivery is paused."""
     if not seen.is_paused:
         return None
     return finding(
@@ -168,6 +171,7 @@ def _paused(seen: Observation) -> Diagnosis | None:
 
 
 def _webhook_failing(seen: Observation) -> Diagnosis | None:
+    """Report ``webhook_failing`` if the webhook's circuit breaker has opened."""
     if seen.webhook_failures < PUSH_FAILURES_MAX or seen.overdue_s < 0:
         return None
     return finding(
@@ -180,6 +184,7 @@ def _webhook_failing(seen: Observation) -> Diagnosis | None:
 
 
 def _dead_letters_rejected(seen: Observation) -> Diagnosis | None:
+    """Report ``dead_letters_rejected`` if dead letters cannot be stored."""
     if not (seen.stats.dead and (code := seen.health.outcomes.dead_letter_error)):
         return None
     return finding(
@@ -192,6 +197,7 @@ def _dead_letters_rejected(seen: Observation) -> Diagnosis | None:
 
 
 def _no_worker(seen: Observation) -> Diagnosis | None:
+    """Report ``no_worker`` if jobs wait, and nothing pulls them."""
     # A worker would get nothing while every message is delayed or blocked.
     if seen.has_consumer or seen.overdue_s < 0 or not seen.stats.states.waiting:
         return None
@@ -206,6 +212,7 @@ def _no_worker(seen: Observation) -> Diagnosis | None:
 
 
 def _unknown_task(seen: Observation) -> Diagnosis | None:
+    """Report ``unknown_task`` if no worker knows the task of some jobs."""
     returned = seen.health.outcomes.unknown_tasks.items()
     tasks = {name: one for name, one in returned if one.is_current(seen.now_ns)}
     if not (tasks and seen.stats.backlog):
@@ -230,6 +237,10 @@ def _unknown_task(seen: Observation) -> Diagnosis | None:
 
 
 def _handler_stuck(seen: Observation) -> Diagnosis | None:
+    """Report ``handler_stuck`` if handlers hang.
+
+    Report ``long_running`` if a lease is older than ``lease_s`` or a minute.
+    """
     states, outcomes = seen.stats.states, seen.health.outcomes
     leases = [(lease, holder) for holder, one in states.consumers.items() for lease in one.oldest]
     if not leases:
@@ -268,6 +279,7 @@ def _handler_stuck(seen: Observation) -> Diagnosis | None:
 
 
 def _retry_blocks_key(seen: Observation) -> Diagnosis | None:
+    """Report ``retry_blocks_key`` if a failed job holds up the later ones with its key."""
     if (retry := seen.stats.states.blocker) is None or retry.state != "delayed":
         return None
     due_s = -seen.seconds_since(retry.until_ns)
@@ -284,6 +296,10 @@ def _retry_blocks_key(seen: Observation) -> Diagnosis | None:
 
 
 def _deliveries_failing(seen: Observation) -> Diagnosis | None:
+    """Report ``leases_expiring`` if workers take jobs and never acknowledge them.
+
+    Report ``deliveries_failing`` if at least 20 deliveries in a row have failed.
+    """
     outcomes = seen.health.outcomes
     count = max(outcomes.nacks + outcomes.timeouts, outcomes.dead_letters)
     # Another leader's count is not reset by an ack, so the time of the last ack counts too.
@@ -311,6 +327,7 @@ def _deliveries_failing(seen: Observation) -> Diagnosis | None:
 
 
 def _messages_lost(seen: Observation) -> Diagnosis | None:
+    """Report ``messages_lost`` if retention has removed unfinished jobs."""
     if not seen.is_recent(at_ns := seen.health.outcomes.lost_ns):
         return None
     return finding(
@@ -324,6 +341,7 @@ def _messages_lost(seen: Observation) -> Diagnosis | None:
 
 
 def _delay_exceeds_retention(seen: Observation) -> Diagnosis | None:
+    """Report ``delay_exceeds_retention`` if the retention age ends before a retry is due."""
     if (topic := seen.short_retention_topic) is None:
         return None
     return finding(
@@ -335,6 +353,7 @@ def _delay_exceeds_retention(seen: Observation) -> Diagnosis | None:
 
 
 def _loss_imminent(seen: Observation) -> Diagnosis | None:
+    """Report ``loss_imminent`` if a loss is predicted within 30 minutes."""
     if (loss := seen.health.imminent_loss) is None:
         return None
     left_s = -seen.seconds_since(loss.at_ns)
@@ -350,6 +369,7 @@ def _loss_imminent(seen: Observation) -> Diagnosis | None:
 
 
 def _filter_rejects_all(seen: Observation) -> Diagnosis | None:
+    """Report ``filter_rejects_all`` if no job has the filter's headers."""
     if not (count := seen.health.filter_rejections):
         return None
     conditions = ", ".join(map("=".join, seen.config.headers))
@@ -364,6 +384,7 @@ def _filter_rejects_all(seen: Observation) -> Diagnosis | None:
 
 
 def _messages_dropped(seen: Observation) -> Diagnosis | None:
+    """Report ``messages_dropped`` if ``drop_oldest`` took effect in the last 15 minutes."""
     if seen.config.on_full != "drop_oldest" or not seen.is_recent(seen.health.outcomes.dropped_ns):
         return None
     return finding(
@@ -375,6 +396,10 @@ def _messages_dropped(seen: Observation) -> Diagnosis | None:
 
 
 def _unused_topic(seen: Observation) -> Diagnosis | None:
+    """Report ``topic_not_found`` if a topic does not exist yet.
+
+    Report ``topic_misspelled`` if a topic has no messages, but one with a similar name has.
+    """
     if (topic := seen.unused_topic) is None:
         return None
     edit = f"sprawlctl subscription edit {seen.name}"
@@ -396,6 +421,7 @@ def _unused_topic(seen: Observation) -> Diagnosis | None:
 
 
 def _messages_skipped(seen: Observation) -> Diagnosis | None:
+    """Report ``messages_skipped`` if the subscription was created after its jobs."""
     if (topic := seen.skipped_topic) is None:
         return None
     is_unused = topic.messages is not None and not topic.is_shared
@@ -412,6 +438,7 @@ def _messages_skipped(seen: Observation) -> Diagnosis | None:
 
 
 def _open_transaction(seen: Observation) -> Diagnosis | None:
+    """Report ``open_transaction`` if the next messages are behind an open transaction."""
     if seen.transaction_topic is None:
         return None
     return finding(
@@ -423,6 +450,11 @@ def _open_transaction(seen: Observation) -> Diagnosis | None:
 
 
 def _throughput_limit(seen: Observation) -> Diagnosis | None:
+    """Report ``rate_limited`` if a rate limit holds back an overdue backlog.
+
+    Report ``in_flight_limit`` if a limit on leases, or a paused key, holds it back.
+    Report ``workers_busy`` if the backlog is overdue, and all workers are busy.
+    """
     config, states = seen.config, seen.stats.states
     waiting, rate = states.waiting, config.max_rate_per_key
     key_rate = f"max_rate_per_key of {rate:g}/s" if rate else "max_rate_per_key of their overrides"

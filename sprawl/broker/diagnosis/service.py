@@ -52,6 +52,7 @@ _INVALID_CONFIG: Final = Diagnosis(
     "The stored configuration is invalid, so the subscription delivers nothing.",
     "See the node's log, and delete the subscription to create it again.",
 )
+"""Report ``invalid_config`` if the stored configuration cannot be decoded."""
 
 
 class Diagnoses:

@@ -58,6 +58,7 @@ def diagnose_topic(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _unbounded_queue(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``unbounded_queue`` if a large topic has no limit, and a subscription has settled most of it."""
     backlogs = seen.counts("subscription").values()
     if not seen.is_large or any(seen.retention) or seen.expires or not backlogs:
         return None
@@ -74,6 +75,7 @@ def _unbounded_queue(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _no_worker(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``no_worker_subscription`` if no subscription can cause a removal by acknowledged retention."""
     if not seen.retention.is_acknowledged or not seen.counts("subscription", "group"):
         return None
     if any(one.release_start is not None for one in seen.partitions):
@@ -89,6 +91,7 @@ def _no_worker(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _retention_blocked(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``retention_blocked`` if one subscription or group keeps most of a large topic."""
     if not (seen.retention.is_acknowledged and seen.is_large):
         return None
     fastest = min(seen.counts("subscription").values(), default=seen.records)
@@ -107,6 +110,7 @@ def _retention_blocked(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _messages_before_start(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``messages_before_start`` if most of a large topic precedes the start position of its workers."""
     count = sum(max(min(it.release_start or 0, it.end) - it.start, 0) for it in seen.partitions)
     if not (seen.retention.is_acknowledged and seen.is_large and 2 * count >= seen.records):
         return None
@@ -120,6 +124,7 @@ def _messages_before_start(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _unmatched_messages(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``unmatched_messages`` if a topic keeps messages that no worker's filter has matched."""
     if not (seen.retention.is_acknowledged and (count := seen.counts("unmatched").total())):
         return None
     return finding(
@@ -133,6 +138,7 @@ def _unmatched_messages(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _delay_holds_retention(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``delay_holds_retention`` if a delayed or failed message keeps a topic at twice its size or count limit."""
     if not exceeds_limits(seen.retention, seen.records, seen.size_bytes, len(seen.partitions)):
         return None
     if not seen.counts("delay", "failure"):
@@ -147,6 +153,7 @@ def _delay_holds_retention(seen: TopicObservation) -> Diagnosis | None:
 
 
 def _dead_letters_expire(seen: TopicObservation) -> Diagnosis | None:
+    """Report ``dead_letters_expire`` if a Celery dead-letter topic has messages, and the 14-day limit of old workers."""
     if not has_celery_dead_letter_limit(seen.name, seen.retention):
         return None
     return finding(

@@ -1,6 +1,8 @@
 """The response fields that describe what a change destroys or stops."""
 
-from typing import NotRequired, TypedDict
+from typing import Annotated, NotRequired, TypedDict
+
+from msgspec import Meta
 
 from sprawl.broker.effects.model import EffectKind, Resource
 from sprawl.common.api_types import Count
@@ -9,11 +11,16 @@ from sprawl.common.api_types import Count
 class Effect(TypedDict):
     """One consequence of a change. `name` is null if the caller may not see the resource."""
 
-    kind: EffectKind
+    kind: Annotated[
+        EffectKind, Meta(description="`unknown` means that the effect could not be computed.")
+    ]
     resource: Resource
-    text: str
+    text: Annotated[str, Meta(description="A sentence for people. Its wording may change.")]
     name: str | None
-    messages: Count | None
+    messages: Annotated[
+        Count | None,
+        Meta(description='The number of messages. It is exact unless `text` says "up to".'),
+    ]
 
 
 class Preview(TypedDict):

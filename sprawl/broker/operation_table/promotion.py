@@ -60,7 +60,13 @@ class SubscriptionPromotion(TypedDict):
     """The result in one subscription: `promoted`, or the state of a message that was not delayed."""
 
     name: str
-    result: PromoteResult
+    result: Annotated[
+        PromoteResult,
+        Meta(
+            description="`waiting` means that it was already due. With `blocked`, promote or cancel "
+            "the earlier message with its key."
+        ),
+    ]
 
 
 class Promotion(TypedDict):

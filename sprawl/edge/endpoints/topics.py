@@ -78,7 +78,7 @@ _PUBLISH_PARAMETERS: Final = (
     Parameter(
         "Idempotency-Key",
         str,
-        "A retry with the same key returns the same receipt, unless partitions were added.",
+        "A retry with the same key returns the same receipt.",
         "header",
     ),
     Parameter(

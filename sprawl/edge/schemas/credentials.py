@@ -15,11 +15,19 @@ _Id = Annotated[str, Meta(min_length=1, max_length=IDEMPOTENCY_KEY_BYTES_MAX)]
 class JobScope(Struct, forbid_unknown_fields=True):
     """A job, as for its status. With `wait_for_publish`, it need not exist yet."""
 
-    id: _Id
+    id: Annotated[
+        _Id,
+        Meta(
+            description="Any id of the job. The ticket stays with this job if a later one gets the "
+            "same id."
+        ),
+    ]
     topic: _Name | None = None
     subscription: _Name | None = None
     idempotency_key: _Id | None = None
-    wait_for_publish: bool | None = None
+    wait_for_publish: Annotated[
+        bool | None, Meta(description="The default is true for an id from the outbox.")
+    ] = None
 
 
 class TicketRequest(Struct, forbid_unknown_fields=True):

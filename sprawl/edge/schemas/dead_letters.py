@@ -23,10 +23,25 @@ class DeadLetterFilter(Struct, forbid_unknown_fields=True):
     """Conditions that all have to hold. `ids` are those of dead letters or of their jobs."""
 
     ids: Annotated[list[_JobId], Meta(max_length=limits.REDRIVE_IDS_MAX)] | UnsetType = UNSET
-    topic: Annotated[str, Meta(max_length=limits.TOPIC_BYTES_MAX)] | UnsetType = UNSET
+    topic: (
+        Annotated[
+            str,
+            Meta(max_length=limits.TOPIC_BYTES_MAX),
+            Meta(description="The topic of the message that failed."),
+        ]
+        | UnsetType
+    ) = UNSET
     key: Annotated[str, Meta(max_length=limits.KEY_BYTES_MAX)] | UnsetType = UNSET
     cause: Literal["terminated", "max_attempts"] | UnsetType = UNSET
-    headers: _Headers | UnsetType = UNSET
+    headers: (
+        Annotated[
+            _Headers,
+            Meta(
+                description="Exact values of headers such as `dead-letter-reason`. Names ignore case."
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 class DeadLetterRequest(Struct, forbid_unknown_fields=True):

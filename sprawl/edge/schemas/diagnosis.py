@@ -1,6 +1,8 @@
 """The response bodies that describe a subscription's workers and why it makes no progress."""
 
-from typing import Literal, TypedDict
+from typing import Annotated, Literal, TypedDict
+
+from msgspec import Meta
 
 from sprawl.broker.diagnosis.workers import WorkerState
 from sprawl.common.api_types import Count, Time
@@ -46,10 +48,16 @@ class Worker(TypedDict):
 
     name: str | None
     address: str | None
-    state: WorkerState
+    state: Annotated[
+        WorkerState,
+        Meta(
+            description="`busy` holds leases, even if it has crashed. `idle` has a waiting pull or a "
+            "stream. `absent` has neither, but has pulled in the last five minutes."
+        ),
+    ]
     last_seen: Time | None
     leased: Count
-    messages: list[WorkerMessage]
+    messages: Annotated[list[WorkerMessage], Meta(description="Its 20 oldest leases.")]
 
 
 class Workers(TypedDict):

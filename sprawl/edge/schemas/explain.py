@@ -34,23 +34,40 @@ class Attempt(TypedDict):
 
 
 class DeliveryFields(TypedDict):
-    """The state of a message in one subscription. `until` is the end of its lease or delay.
+    """The state of a message in one subscription."""
 
-    A `stopping` job was cancelled and is still leased. `progress` is its handler's last report.
-    """
-
-    state: DeliveryState
+    state: Annotated[
+        DeliveryState,
+        Meta(
+            description="`skipped` means that the start position or a seek has passed it, or "
+            "`drop_oldest` has dropped it. `unknown` means that a leader is unreachable, "
+            "or that the cause is no longer stored."
+        ),
+    ]
     reason: str
-    attempts: Count | None
-    until: Time | None
+    attempts: Annotated[
+        Count | None,
+        Meta(description="With a history, the count continues through redrives and seeks."),
+    ]
+    until: Annotated[
+        Time | None,
+        Meta(
+            description="The end of its lease or delay, or its key's next turn under a rate limit."
+        ),
+    ]
     leased_at: Time | None
-    blocked_by: str | None
-    dead_letter: str | None
-    redriven: bool
-    stopping: bool
-    progress: Any
+    blocked_by: Annotated[
+        str | None,
+        Meta(description="The earlier message with its key, unless that is in another partition."),
+    ]
+    dead_letter: Annotated[str | None, Meta(description="The id of its dead letter.")]
+    redriven: Annotated[bool, Meta(description="Whether the state is that of a redriven copy.")]
+    stopping: Annotated[
+        bool, Meta(description="Whether the job was cancelled and is still leased.")
+    ]
+    progress: Annotated[Any, Meta(description="The last report of the running attempt's handler.")]
     progress_at: Time | None
-    history: list[Attempt]
+    history: Annotated[list[Attempt], Meta(description="The last 100 records of the job.")]
 
 
 class DeliveryExplanation(DeliveryFields):
@@ -83,11 +100,19 @@ class Explanation(TypedDict):
     leader: str | None
     replicas: list[str]
     isr: list[str]
-    expires: Time | None
-    expires_by: ExpiryCause | None
-    schedule: str | None
-    expects_reply: bool
-    subscriptions: list[ListedDelivery]
+    expires: Annotated[
+        Time | None,
+        Meta(description="When a TTL or an age limit removes it. A size limit can be earlier."),
+    ]
+    expires_by: Annotated[
+        ExpiryCause | None,
+        Meta(description="`acknowledgement` if only acknowledged retention applies."),
+    ]
+    schedule: Annotated[str | None, Meta(description="The value of the header `schedule-name`.")]
+    expects_reply: Annotated[bool, Meta(description="Whether the message is a request.")]
+    subscriptions: Annotated[
+        list[ListedDelivery], Meta(description="The first 100 subscriptions of the topic.")
+    ]
     subscriptions_count: Count
 
 

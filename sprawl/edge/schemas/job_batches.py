@@ -28,11 +28,34 @@ class JobBatchRequest(Struct, forbid_unknown_fields=True):
     A nested job batch has the same fields. Its `subscription` defaults to that of the enclosing one.
     """
 
-    subscription: str
-    jobs: Annotated[list[_Member], Meta(max_length=limits.JOB_BATCH_MEMBERS_MAX)]
-    then: TransactionMessage | None = None
-    on_failure: OnFailure = "hold"
-    id: Annotated[str, Meta(max_length=limits.JOB_BATCH_ID_BYTES_MAX)] | UnsetType = UNSET
+    subscription: Annotated[
+        str, Meta(description="It must exist, and read the topics of the members.")
+    ]
+    jobs: Annotated[
+        list[_Member],
+        Meta(max_length=limits.JOB_BATCH_MEMBERS_MAX),
+        Meta(description="The members. The list may be empty."),
+    ]
+    then: Annotated[
+        TransactionMessage | None,
+        Meta(description="The final job. Its delay and its TTL start when it is published."),
+    ] = None
+    on_failure: Annotated[
+        OnFailure,
+        Meta(
+            description="What a dead or lost member causes. A nested job batch does not inherit it."
+        ),
+    ] = "hold"
+    id: (
+        Annotated[
+            str,
+            Meta(max_length=limits.JOB_BATCH_ID_BYTES_MAX),
+            Meta(
+                description="The name of a nested job batch. The default is its number in the submission."
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
 
 
 class JobBatchSummary(TypedDict):

@@ -28,16 +28,23 @@ class JobStatus(DeliveryFields):
     """
 
     id: str
-    publisher_id: str | None
+    publisher_id: Annotated[
+        str | None, Meta(description="The id that the publisher chose. A generated key is not one.")
+    ]
     task: str | None
     topic: str | None
     key: str | None
     published: Time
     subscription: str | None
     final: bool
-    has_history: bool
+    has_history: Annotated[bool, Meta(description="Whether the subscription keeps a history.")]
     redacted: bool
-    error: str | None
+    error: Annotated[
+        str | None,
+        Meta(
+            description="The last error. An acknowledged job has one only if its result is an error."
+        ),
+    ]
     result: Any
     batch: JobBatchDetails | None
     timeline: NotRequired[TimelinePage]

@@ -100,20 +100,41 @@ class Message(TypedDict):
     timestamp: Time
     topic: NotRequired[str]
     key: NotRequired[str | None]
-    key_base64: NotRequired[str]
-    headers: NotRequired[JsonObject]
+    key_base64: NotRequired[Annotated[str, Meta(description="The key, if it is not UTF-8.")]]
+    headers: NotRequired[Annotated[JsonObject, Meta(description="The first value of each name.")]]
     content_type: NotRequired[str | None]
-    at: NotRequired[Time]
+    at: NotRequired[
+        Annotated[
+            Time,
+            Meta(description="The due time of a delayed message. Pulls and dead letters omit it."),
+        ]
+    ]
     expires: NotRequired[Time]
     ttl_s: NotRequired[Count]
-    original_idempotency_key: NotRequired[str]
+    original_idempotency_key: NotRequired[
+        Annotated[
+            str,
+            Meta(description="Returned by a pull, and by a read with `Prefer: idempotency-keys`."),
+        ]
+    ]
     original_idempotency_key_base64: NotRequired[str]
     payload: NotRequired[str]
     base64: NotRequired[str]
     json: NotRequired[Any]
-    tombstone: NotRequired[bool]
-    header_list: NotRequired[list[list[Any]]]
-    omitted_headers: NotRequired[Count]
+    tombstone: NotRequired[
+        Annotated[bool, Meta(description="Whether the value is null. `payload` is then empty.")]
+    ]
+    header_list: NotRequired[
+        Annotated[
+            list[list[Any]],
+            Meta(
+                description="Every `[name, value]` pair in order, if a name repeats or a value is null."
+            ),
+        ]
+    ]
+    omitted_headers: NotRequired[
+        Annotated[Count, Meta(description="The headers beyond 10,000, which JSON does not show.")]
+    ]
 
 
 Gap = TypedDict(
@@ -183,18 +204,24 @@ class PushStatus(TypedDict):
 
 
 class StateCounts(TypedDict):
-    """The numbers of unsettled messages by state. `retrying` is the part of `delayed` that was nacked.
+    """The numbers of unsettled messages by state."""
 
-    Unless `exact` is true, messages that were not examined count as `waiting`.
-    """
-
-    waiting: Count
-    delayed: Count
-    blocked: Count
+    waiting: Annotated[
+        Count, Meta(description="Messages that wait for a pull, or for the limits of their key.")
+    ]
+    delayed: Annotated[Count, Meta(description="Messages that wait for a delay or a retry.")]
+    blocked: Annotated[
+        Count, Meta(description="Messages that wait for another one with their key.")
+    ]
     leased: Count
-    dead_lettered: Count
-    retrying: Count
-    exact: bool
+    dead_lettered: Annotated[
+        Count, Meta(description="Messages whose dead letter is not stored yet.")
+    ]
+    retrying: Annotated[Count, Meta(description="The part of `delayed` that waits for a retry.")]
+    exact: Annotated[
+        bool,
+        Meta(description="If false, messages that no pull has reached count as waiting and due."),
+    ]
 
 
 class Subscription(WithEffects, WithAuthorizedOperations):
@@ -203,28 +230,59 @@ class Subscription(WithEffects, WithAuthorizedOperations):
     name: str
     paused: bool
     config: SubscriptionConfig
-    key_overrides: Count
-    backlog: Count
-    due: Count
+    key_overrides: Annotated[Count, Meta(description="The number of keys that have an override.")]
+    backlog: Annotated[
+        Count,
+        Meta(
+            description="All unsettled messages. It includes those that the filter will skip, until a "
+            "pull reaches them."
+        ),
+    ]
+    due: Annotated[
+        Count,
+        Meta(
+            description="Messages that are leased, or that a worker could lease now. Scale workers by "
+            "this count."
+        ),
+    ]
     backlog_bytes: Count
     backlog_s: Seconds
     oldest_unacked: Time | None
-    time_to_loss_s: Seconds | None
+    time_to_loss_s: Annotated[
+        Seconds | None,
+        Meta(description="The predicted time until retention removes an unsettled message."),
+    ]
     states: StateCounts
-    in_flight: Count
+    in_flight: Annotated[Count, Meta(description="The same as `states.leased`.")]
     waiting: Count
     delayed: Count
-    held: Count
-    dead: Count
-    dead_letters: Count
-    dead_letter_depth: Count | None
-    lost: Count
-    dropped: Count
+    held: Annotated[Count, Meta(description="Blocked messages that a pull has reached.")]
+    dead: Annotated[Count, Meta(description="The same as `states.dead_lettered`.")]
+    dead_letters: Annotated[Count, Meta(description="All dead letters that there have ever been.")]
+    dead_letter_depth: Annotated[
+        Count | None,
+        Meta(
+            description="Dead letters that were neither redriven nor purged, or null while that is "
+            "unknown. It is an upper bound for a compacted topic, or an SQS queue that "
+            "has other messages too."
+        ),
+    ]
+    lost: Annotated[
+        Count,
+        Meta(description="Messages that retention or a TTL removed before they were acknowledged."),
+    ]
+    dropped: Annotated[
+        Count,
+        Meta(
+            description="Messages that `drop_oldest` skipped, or that could not be dead-lettered "
+            "again."
+        ),
+    ]
     filtered: Count
-    history_dropped: Count
+    history_dropped: Annotated[Count, Meta(description="History records that could not be stored.")]
     blocked: Count
     disconnected: Count
-    consumers: Count
+    consumers: Annotated[Count, Meta(description="Streams, waiting pulls and other busy workers.")]
     estimated: list[str]
     partitions_count: Count
     partitions: list[Any]
@@ -279,7 +337,13 @@ class Deliveries(TypedDict):
 class Verdicts(TypedDict):
     """The result for each ack id, in request order."""
 
-    results: list[AckResult]
+    results: Annotated[
+        list[AckResult],
+        Meta(
+            description="`stale` means that the delivery is over, and `foreign` that the ack id is "
+            "another subscription's."
+        ),
+    ]
 
 
 class Clock(WithEffects):

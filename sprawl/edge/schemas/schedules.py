@@ -26,9 +26,27 @@ class ScheduleRequest(Struct, forbid_unknown_fields=True):
     base64: _Text | UnsetType = UNSET
     key: _Text | UnsetType = UNSET
     headers: _Headers = {}
-    cron: Annotated[str, Meta(max_length=256)] | UnsetType = UNSET
-    timezone: Annotated[str, Meta(max_length=64)] | UnsetType = UNSET
-    every_s: Annotated[int, Meta(ge=1, le=limits.TTL_S_MAX)] | UnsetType = UNSET
+    cron: (
+        Annotated[
+            str,
+            Meta(max_length=256),
+            Meta(
+                description="Five fields, or `@hourly`, `@daily`, `@weekly`, `@monthly` or `@yearly`."
+            ),
+        ]
+        | UnsetType
+    ) = UNSET
+    timezone: (
+        Annotated[str, Meta(max_length=64), Meta(description="The default is `UTC`.")] | UnsetType
+    ) = UNSET
+    every_s: (
+        Annotated[
+            int,
+            Meta(ge=1, le=limits.TTL_S_MAX),
+            Meta(description="An interval, counted from the request. It ignores time zones."),
+        ]
+        | UnsetType
+    ) = UNSET
     missed: MissedPolicy = "latest"
 
 

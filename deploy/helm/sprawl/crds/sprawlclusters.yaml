@@ -78,6 +78,7 @@ spec:
                   maxLength: 64
                   pattern: '^[0-9]+\.[0-9]+\.[0-9]+\S*$'
                 replicas:
+                  description: The number of nodes. It cannot be lowered below 3.
                   type: integer
                   minimum: 1
                   maximum: 1024
@@ -109,14 +110,16 @@ spec:
                       type: string
                       pattern: '^([1-9][0-9]*(\.[0-9]+)?|0\.[0-9]*[1-9]0*)[MGTP]i?$'
                       default: 10Gi
-                    storageClassName: { type: string, maxLength: 253 }
+                    storageClassName: { description: Immutable., type: string, maxLength: 253 }
                     deletionPolicy:
                       description: What happens to the volumes when the cluster is deleted.
                       type: string
                       enum: [Retain, Delete]
                       default: Retain
                 tls:
-                  description: secretName replaces the generated certificate for clients; dnsNames extends it.
+                  description: >-
+                    secretName names a Secret with your tls.crt, tls.key and, for a private CA, ca.crt. It
+                    replaces the generated certificate for clients, which dnsNames extends.
                   type: object
                   default: {}
                   x-kubernetes-validations: &secretNeedsEnabled
@@ -125,6 +128,7 @@ spec:
                       message: needs enabled to be true
                   properties:
                     enabled: &enabled
+                      description: Immutable.
                       type: boolean
                       default: true
                       x-kubernetes-validations:
@@ -144,7 +148,9 @@ spec:
                     enabled: *enabled
                     secretName: *name
                 cloud:
-                  description: The cloud tier. secretName names a Secret with accessKey and secretKey.
+                  description: >-
+                    The cloud tier, which cannot be removed. secretName names a Secret with accessKey and
+                    secretKey; changing them restarts the pods.
                   type: object
                   required: [endpoint, bucket]
                   x-kubernetes-validations:
@@ -175,7 +181,10 @@ spec:
                   type: object
                   default: {}
                   properties:
-                    enabled: { type: boolean, default: false }
+                    enabled:
+                      description: The Kafka listener for clients inside Kubernetes.
+                      type: boolean
+                      default: false
                     listeners:
                       description: Named listeners. tls and authentication default to those of the cluster.
                       type: array
@@ -216,25 +225,32 @@ spec:
                     minReplicas: { type: integer, minimum: 3, default: 3 }
                     maxReplicas: { type: integer, maximum: 1024 }
                     cooldownSeconds: { type: integer, minimum: 1, default: 1800 }
-                pushSecretName: *name
+                pushSecretName:
+                  description: A Secret with the signing secrets of webhooks.
+                  type: string
+                  maxLength: 253
+                  pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                 caSecretName:
                   description: A Secret whose ca.crt has additional CAs to trust for the bucket, JWKS and webhooks.
                   type: string
                   maxLength: 253
                   pattern: '^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$'
                 service:
+                  description: The service for clients.
                   type: object
                   default: {}
                   properties:
                     type: { type: string, enum: [ClusterIP, NodePort, LoadBalancer], default: ClusterIP }
                     annotations: &strings { type: object, additionalProperties: { type: string } }
                 sqs:
+                  description: The SQS API, on the service for clients.
                   type: object
                   default: { enabled: false, port: 9324 }
                   properties:
                     enabled: { type: boolean, default: false }
                     port: { type: integer, minimum: 1024, maximum: 65535, default: 9324 }
                 ports:
+                  description: Immutable.
                   type: object
                   default: { http: 8080, health: 8081, admin: 8082, peer: 7946, kafka: 9092 }
                   x-kubernetes-validations:
