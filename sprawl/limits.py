@@ -1076,7 +1076,7 @@ CLOUD_MISMATCHES_MAX: Final = 3
 # Interval between scans for orphaned objects, and the grace period before deletion.
 JANITOR_INTERVAL_S: Final = 3_600
 JANITOR_OBJECT_AGE_S: Final = 86_400
-# Segments that are deleted from the bucket at once. Uploads are not committed meanwhile.
+# Segments that are deleted from the bucket at once.
 JANITOR_DELETES_MAX: Final = 16
 # Time after a leader change in which the previous leader may still complete an upload.
 JANITOR_LATE_S: Final = 300

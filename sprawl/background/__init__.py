@@ -5,7 +5,7 @@ A background task has a step that runs repeatedly. The step does one round of wo
     await background.every("broker.group-expiry", 60, self.expire)
 
 ``table`` declares every task and the errors that it retries, ``schedules`` decides when a step runs,
-and ``supervisor`` handles failures and keeps the statistics. See docs/design/node.md.
+and ``supervisor`` handles failures and keeps the statistics.
 """
 
 from sprawl.background.deferred_errors import DeferredErrors

@@ -1,6 +1,9 @@
 """Move a backup's manifest parts from its file of state records into one file per day.
 
 Few days change between two backups, so an incremental backup links most of these files.
+
+The leaders still send all parts, about 36 MB per TB, because only those show which segments a merge
+or an erasure has replaced.
 """
 
 from collections.abc import Iterable, Iterator

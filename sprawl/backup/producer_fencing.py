@@ -1,4 +1,8 @@
-"""Keep the clients of a lost cluster from continuing their transactions in a restored log."""
+"""Keep the clients of a lost cluster from continuing their transactions in a restored log.
+
+A higher epoch would not fence a producer that has reached that epoch since the backup, so every
+transactional id gets a new producer id instead.
+"""
 
 import secrets
 

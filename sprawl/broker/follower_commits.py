@@ -1,8 +1,11 @@
 """Save the round trip in which a follower would wait for its own acknowledgement to come back.
 
 A node that asks a leader for a durable write is often one of that slot's followers. The leader then
-responds after its own fsync, and the follower completes the quorum with its replica. See "Commits
-confirmed by a follower" in docs/design/replication.md.
+responds after its own fsync, and the follower completes the quorum with its replica. These are the
+conditions under which the leader commits, so every later leader has the entries. Acks and
+transactions use this.
+
+If the epoch changes first, the next leader's high watermark decides the outcome.
 """
 
 import asyncio

@@ -1,6 +1,9 @@
 """Derives each slot's target replicas from the storage nodes that Raft has committed.
 
 Every node computes the same result, so a learner knows its slots without being told.
+
+The targets are not stored, so this calculation must never change. Requests follow the committed
+slot table, and never the placement.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

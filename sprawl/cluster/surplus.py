@@ -1,4 +1,8 @@
-"""Drop the slots that this node no longer stores, once their replicas have all of their data."""
+"""Drop the slots that this node no longer stores, once their replicas have all of their data.
+
+Nothing is dropped during a backup, or while this node owns a subscription that is not sharded yet,
+because that reads the local copies.
+"""
 
 import logging
 from typing import Final

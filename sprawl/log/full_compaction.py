@@ -1,7 +1,11 @@
 """One node's part of a full compaction, which erases all removed messages from its disk.
 
-Both phases are idempotent, and raise Unavailable if they have to be repeated later. See
-docs/design/erasure.md.
+Both phases are idempotent, and raise Unavailable if they have to be repeated later.
+
+Removed bytes can remain in several places, which ``erase`` clears in this order: the windows, an
+extent that starts in a deleted window, the journal, spare files and released extents, and LMDB's
+unused pages. With a cloud tier, the windows are uploaded and deleted instead of rewritten. Objects
+from the bucket are cached only in memory.
 """
 
 import asyncio

@@ -4,6 +4,10 @@ One transaction commits a drop: it stores the floors and deletes the slots' stat
 indexes and deduplication checkpoints are filtered afterwards, and recovery finishes that after a
 crash. Maintenance is suspended meanwhile, because the engine no longer agrees with the old indexes.
 ``cleanup.reclaim`` frees the space later.
+
+Readers go through the index, so only index rebuilds, the scrubber and uploads have to know about
+dead entries. A slot that returns puts its old messages into new windows, so append times ascend
+within a partition, but not from one window to the next.
 """
 
 import asyncio

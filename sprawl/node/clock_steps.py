@@ -3,6 +3,10 @@
 The *reference time* is the wall clock of a majority of the members. Delivery times and schedules
 follow it at once, which deletes nothing. Node time jumps to it only if that shortens no TTL, because a
 correction and a wrong clock look the same.
+
+Expiry times are part of the stored messages, and a jump cannot be undone, so it also needs a
+response from every member. Nodes jump within seconds of each other, so a first message with a TTL
+that arrives in those seconds can expire early.
 """
 
 from collections.abc import Sequence

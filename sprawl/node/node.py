@@ -1,7 +1,7 @@
 """The node lifecycle: start components in dependency order and stop them in reverse.
 
 A failed background task stops the node. The ports and data directory are released after ``stop``
-and after a failed start. See docs/design/node.md.
+and after a failed start.
 """
 
 import asyncio

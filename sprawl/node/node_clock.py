@@ -2,6 +2,18 @@
 
 Node time jumps forward only after the skipped interval is durably recorded as downtime, so that
 retention never counts it, even after a crash.
+
+Timestamps, TTLs and retention use node time. Connection deadlines use the monotonic clock, and log
+lines and S3 signatures use the wall clock.
+
+On a single node, a wrong clock at startup looks like a long outage. Stops and suspends are
+therefore downtime too: a wrong clock can hide messages with a TTL, but cannot delete them early. In
+exchange, data stays three days longer after a three-day outage. A second timestamp per entry would
+enlarge every format, and a confirmation after each outage would prevent unattended restarts.
+
+One leader's timestamps advance the node time of every replica, so a member of a cluster does not
+start from its own wall clock. It neither replicates nor accepts publishes until it has the time of
+the other members.
 """
 
 import asyncio

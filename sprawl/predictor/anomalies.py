@@ -3,6 +3,8 @@
 A *jump* is the difference between a value and the median of the preceding minutes. Server load has
 heavy tails, so a jump is compared with the series' own usual peaks instead of its standard
 deviation. Alarms that follow each other closely form one incident, which is reported once.
+
+A slow drift causes no jump, and is not reported.
 """
 
 import math

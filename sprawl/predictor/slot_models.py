@@ -3,6 +3,9 @@
 A slot has one model for its minutes and one for its quarter hours. They are selected and served
 like the models of resources, but the newest third of the history is held out of training. A model
 is used only while it beats the recent maximum on that data. Models are not saved.
+
+A period of up to two hours is learned after about six repetitions, and a daily peak after about
+four days. Weekly peaks are not forecast.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,4 +1,4 @@
-"""The record of a user that is stored in the cluster. See ``docs/design/users.md``."""
+"""The record of a user that is stored in the cluster."""
 
 from collections.abc import Callable, Mapping
 from typing import Final

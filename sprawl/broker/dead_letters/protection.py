@@ -2,7 +2,7 @@
 
 Every node registers the topics of all subscriptions with its engine. They are also stored in the
 dead-letter topic's record before it gets a letter, so that they outlast an edit or a deletion of the
-subscription. See "Dead-letter topics" in ``docs/design/users.md``.
+subscription.
 """
 
 import asyncio

@@ -3,6 +3,9 @@
 The engine requests a check if a key is past its deduplication window and its job may still wait, or
 if the key belonged to a partition with another leader before partitions were added. Work per key is
 needed only for a key that is published again.
+
+After partitions are added, a request with a moved key costs a round trip to its old leader, until
+that leader has no keys from before the change.
 """
 
 import asyncio

@@ -1,4 +1,17 @@
-"""Drive a full compaction through all members and the bucket. See docs/design/erasure.md."""
+"""Drive a full compaction through all members and the bucket.
+
+Cleaning rewrites a window only if that frees enough space, whereas a full compaction erases every
+removed message. Each reachable member completes a phase before the next one starts:
+
+1. Each node cleans up its state, applies retention and commits the new log start offsets.
+2. Each node erases its disk.
+3. The coordinator rewrites the segments that have removed rows, and the objects that have
+   subscription records.
+4. In a cluster with a bucket, each node receives and applies the new manifests.
+
+Every step is idempotent and leaves a valid log, so no progress is stored. A member that restarts
+begins the phases again. One that fails or stays unreachable leaves the compaction incomplete.
+"""
 
 import asyncio
 import secrets

@@ -1,7 +1,19 @@
-"""Remove the history records of purged jobs. See docs/design/erasure.md.
+"""Remove the history records of purged jobs.
 
 The leader of each history partition searches it. The records before the first one that stays are
 purged, and the later ones become settled ranges.
+
+A topic's record has the offset below which each partition was purged, and every node knows it. A
+history record belongs to a purged job if its ``history-origin`` header names a message below that
+offset, or a topic that no longer exists. Nothing else is stored, so a search can always be
+repeated.
+
+An unknown topic id can also belong to a new topic or, in a former mirror, to the source cluster. It
+therefore counts as gone only if the purge names it or, outside a mirror, if the record is a minute
+old and this node has the metadata of the topic's slot.
+
+A purge searches only the histories whose stored sources match its topic, or that have none. Version
+0.7.0 stored sources only with authentication, so a full compaction searches all histories.
 """
 
 import asyncio

@@ -1,6 +1,10 @@
 """Remove the data of purged jobs from this node's current state, before a full compaction.
 
-The compaction then erases the earlier versions of that state. See docs/design/erasure.md.
+The compaction then erases the earlier versions of that state.
+
+``tests/cluster/test_user_data_erasure.py`` puts a marker in every field that a user can supply, and
+searches all files for it. It fails for a new record kind until that kind has a workload, or is
+listed as having no user data.
 """
 
 import asyncio

@@ -2,6 +2,10 @@
 
 Retention by append time also applies to them. It removes records without a timestamp, and those
 that are stamped in the future.
+
+Any downtime may have been a jump of the clock, after which correct timestamps would look old. It is
+therefore added to the limit, unless the partition's largest timestamp shows that the time has
+passed. A clock that is wrong from a node's first start cannot be detected.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,9 @@
-"""Decide whose quota pays for dead letters. See "Dead letters" in ``docs/design/quotas.md``."""
+"""Decide whose quota pays for dead letters.
+
+A subscription's owner stores ``$charged_topics`` on its default dead-letter topic and on the topic
+of its redriven copies. Every quota that covers an item of that list pays for them, also after the
+subscription is deleted. A redriven copy replaces its letter, so it counts but is never rejected.
+"""
 
 from collections.abc import Mapping
 from typing import Any, Final

@@ -1,7 +1,13 @@
 """Apply the partition and storage quotas of users across the cluster.
 
 The engine measures topics and rejects requests. The coordinator adds up the bytes of all leaders,
-and reserves the partitions of concurrent changes. See ``docs/design/quotas.md``.
+and reserves the partitions of concurrent changes.
+
+These quotas apply to topic patterns, whichever credential makes the request. A team could otherwise
+avoid them by publishing with another token.
+
+The coordinator keeps its state only in memory. While leaders change, a partition can briefly count
+twice or not at all. Without a coordinator, a node keeps the last total.
 """
 
 import time

@@ -2,6 +2,13 @@
 
 The copy is never stored, so a node that restarts has no outdated users. Each complete response
 renews a lease, and the authenticator accepts the copy's credentials only while that lasts.
+
+A watch sends the digest of each of 256 hash ranges, and gets the ranges that differ. A failover
+therefore transfers nothing, and no change log is needed.
+
+A node without a current copy does not treat users as revoked: it postpones their schedules, and
+keeps their transactions and group members. It disconnects a Kafka client instead of rejecting its
+login, which Java clients treat as fatal.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Rewrite segments without their removed messages, on the coordinator.
 
 A periodic pass bounds the bucket's size, and a full pass leaves no removed message outside the
-trash. A pass stores no state: the next one finds what is left. See docs/design/cloud.md.
+trash. A pass stores no state: the next one finds what is left.
 """
 
 import asyncio

@@ -3,6 +3,10 @@
 Uploading the revision's manifest commits it: the highest revision with a manifest always wins, and
 an interrupted replacement is rolled forward. Only lower revisions go to the trash, so even a deposed
 coordinator cannot remove one that is needed.
+
+SQL engines see both revisions from the upload of the new one until the old one is in the trash.
+Followers apply the new manifest records when they seal a window, and read from the trash until
+then. So do backups and forks.
 """
 
 import asyncio

@@ -2,6 +2,8 @@
 
 A leader uploads all of a slot's records once per epoch, and then those that each sealed window has
 changed. Objects are never rewritten, and their keys say when they can be deleted.
+
+These records are not part of a build, because their slots may have no messages.
 """
 
 import asyncio

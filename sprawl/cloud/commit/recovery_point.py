@@ -1,4 +1,9 @@
-"""A leader's part in advancing the transaction recovery point. See docs/design/cloud.md."""
+"""A leader's part in advancing the transaction recovery point.
+
+An idle leader would hold the point back, so all leaders upload their transactions up to a common
+time. Each reports the end of the last window with transactional batches that it has built, and the
+coordinator sends the highest of these times to all.
+"""
 
 import asyncio
 import logging

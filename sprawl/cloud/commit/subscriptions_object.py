@@ -1,4 +1,8 @@
-"""Upload the subscription records that accompany a cluster's builds."""
+"""Upload the subscription records that accompany a cluster's builds.
+
+The object has a fixed name, so a late write by a deposed coordinator can leave older progress
+there.
+"""
 
 import asyncio
 import hashlib

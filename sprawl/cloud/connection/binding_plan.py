@@ -2,6 +2,11 @@
 
 No node binds until all members with a disk tier see the same bucket. No node activates until all of
 them are bound.
+
+No node may drop uploaded data until all nodes are certain to keep using the same bucket. A node
+chooses its tiers before Raft is available, so it stores that promise locally, as a *binding*, and
+then cannot start without the tier. Any node can continue the steps, but one offline member blocks
+them.
 """
 
 from collections.abc import Mapping

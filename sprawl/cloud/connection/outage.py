@@ -1,6 +1,8 @@
 """Find peers that should take over leadership while this node cannot read or write the bucket.
 
 No peer qualifies while the store is down for all nodes, or just after it has recovered for some.
+
+Windows mix slots, so a leader that cannot upload would fill the disks of its followers too.
 """
 
 import logging

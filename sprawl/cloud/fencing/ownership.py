@@ -5,6 +5,12 @@ Before each change to the bucket the coordinator commits the next generation to 
 creates it in the bucket. A cluster that finds a generation its log does not know is a stale copy.
 A copy that is not stale has to probe first; a running owner responds by advancing the generation,
 which makes the copy stale. See docs/design/cloud.md, Ownership.
+
+A generation records its writer's directory (path and inode) and mount (boot id and device). If a
+member matches both, the coordinator owns the prefix at once. If only the directory matches, it owns
+the prefix after an unanswered probe. Otherwise it probes at startup, and again before its first
+upload. Followers share this state, so a failover needs no probe. On a store without conditional
+puts, two simultaneous writers are separated at their next check.
 """
 
 import asyncio

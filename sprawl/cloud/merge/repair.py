@@ -3,6 +3,9 @@
 That is an older copy of the log, or one in which only a lagging replica of a slot has survived. If
 the log also lacks a merge's last inputs, it assigns their offsets again. The outputs are then
 trimmed: rewritten as a new build that ends where the log's inputs end.
+
+The rows that a trim omits stay in the trash for a day. An old copy of the log that lacks some
+inputs of a merge cannot take the bucket over, but it can fork.
 """
 
 import asyncio

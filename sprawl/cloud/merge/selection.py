@@ -2,6 +2,9 @@
 
 The builds of a merge are consecutive in every slot. Their output thus looks like the build of one
 long window, and sorts correctly among the slot's other builds.
+
+The limits on a merge bound the worker's memory and the duration of the commit. A merge that is not
+full waits until its day can get no more uploads, so that most bytes are uploaded only twice.
 """
 
 from collections import Counter

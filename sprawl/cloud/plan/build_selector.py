@@ -3,6 +3,10 @@
 A build's manifest and topics object can be as large as the messages of a small window, so small
 windows are combined. A standalone node repeats its choice in a retry, because the retry must write
 the same bytes to the same keys.
+
+While the disk is filling and builds are limited by CPU, a build compresses only the values that
+shrink well, if a merge will compress the others later. Neither choice applies to a window with an
+open transaction or a short age limit.
 """
 
 from collections.abc import Iterable, Sequence

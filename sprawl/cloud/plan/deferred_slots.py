@@ -6,6 +6,10 @@ Invariants:
   must not skip data.
 - A standalone node stores a build's slots before it uploads them. They determine the object names,
   so a retry after a crash overwrites the same objects instead of duplicating their rows.
+
+Segments have only committed rows, so a window first waits a few seconds for its open transactions.
+Windows are dropped in log order, so a deferred slot keeps all later ones on disk until its
+transaction ends, or a filling disk aborts it.
 """
 
 from collections.abc import Collection, Sequence

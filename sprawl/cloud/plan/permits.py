@@ -4,6 +4,10 @@
 - A permit is revoked when the epoch of one of its slots changes, unless its build is verified. A
   verified build is committed even if its node fails.
 - Permit numbers are unique across coordinators.
+
+The high bits of a permit number are the coordinator epoch. Object names include the number, so a
+deposed leader cannot overwrite a later build. Permits are not stored: a new coordinator completes
+the open builds from their manifests, and discards all other unfinished uploads.
 """
 
 from collections.abc import Callable, Mapping

@@ -3,6 +3,11 @@
 1. If the recent growth would pass the warning threshold, uploads start early and are not paced.
 2. If it would use up the headroom, or little is left, publishers are limited to a rate that falls
    with the headroom.
+
+The *headroom* is the space that is left before publishes are rejected. The *zone* is the space
+between the warning and rejection thresholds, at most ``THROTTLE_ZONE_BYTES_MAX``. If no space is
+freed, a zone of any size lasts about 20 s. That allows for a cluster, which frees space only once
+per upload permit.
 """
 
 import asyncio

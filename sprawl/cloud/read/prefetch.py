@@ -6,6 +6,9 @@ within the next ``bytes_max`` bytes that all readers consume. There are two sour
 - A sequential reader gets the next chunks of its partition, in proportion to its share of recent
   reads. It is recognized by its offsets: each page starts within the previous one or at its end.
 - A consumer of many partitions returns to each too rarely for that, so it lists its next reads.
+
+The cache cannot hold a row group of every partition, so consumers finish a chunk before they move
+to the next partition.
 """
 
 import time

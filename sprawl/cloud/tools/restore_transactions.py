@@ -2,6 +2,10 @@
 
 Every transactional batch from before the *transaction recovery point* is in the bucket. A marker
 follows all batches of its transaction, so one marker up to that point proves it complete.
+
+A later transaction is hidden even if it is complete, because it may depend on one that is not. A
+producer's epoch tells which commits belong to one transaction. In transaction version 1, append
+times do. In a cluster those times come from different nodes, so the result depends on their clocks.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

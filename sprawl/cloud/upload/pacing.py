@@ -1,4 +1,8 @@
-"""Tell the worker which uploads to pace, and when to finish them at full speed."""
+"""Tell the worker which uploads to pace, and when to finish them at full speed.
+
+Only uploads that are due by age are paced. Pacing stops on request, while the disk is filling, and
+once a window is overdue by ``CLOUD_PACED_S_MAX``, which bounds the backlog that it can add.
+"""
 
 import asyncio
 from typing import Final

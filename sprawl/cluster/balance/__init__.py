@@ -3,6 +3,8 @@
 Each node measures its own load (``meter``). The coordinator (``driver``) decides when to rebalance
 (``balancer``) and which slots to move (``planning``), and records the moves (``history``). See
 docs/design/replication.md.
+
+Memory use is ignored, because followers hold the same data as their leader.
 """
 
 from sprawl.cluster.balance.balancer import Balancer

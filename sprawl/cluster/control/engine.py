@@ -3,6 +3,10 @@
 Each engine runs a private copy of the library's ``syncobj`` module, and never uses its sockets,
 threads, forks, files or pickling. This module adds pre-vote and works around the library's
 deviations from Raft; each workaround has a test. See Ongaro 2014, chapters 3, 4 and 9.6.
+
+PySyncObj supplies elections and log replication, so that Sprawl does not implement Raft again. Its
+own transport evaluates what it receives, and its journal does not fsync. If its decision logic ever
+needs editing, replace the library.
 """
 
 from collections.abc import Callable, Iterable

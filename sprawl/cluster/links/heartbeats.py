@@ -4,6 +4,10 @@ In a healthy, idle cluster, each member pings only the Raft leader, which pings 
 Any other link is pinged while it carries data, or once there is evidence of a failure. A small
 cluster also sends keepalive pings on idle links. A link can time out only while it is pinged, so
 its two ends need not agree on when to ping.
+
+If only the path between two idle nodes fails, a small cluster closes their link within 3.6 s. In a
+larger one, the timeout starts at their next message, because a fixed bound would need traffic on
+every link.
 """
 
 from collections.abc import Collection, Iterable, Mapping

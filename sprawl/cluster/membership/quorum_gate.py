@@ -1,4 +1,8 @@
-"""Make the engine reject publishes while this node has no quorum or its cluster is forming."""
+"""Make the engine reject publishes while this node has no quorum or its cluster is forming.
+
+Gossip and Raft are too slow to tell a node that it is isolated, so the gate uses link pings. Reads
+make no such check, and can be stale until it closes.
+"""
 
 import asyncio
 from collections.abc import Callable

@@ -1,4 +1,9 @@
-"""Decide from link heartbeats which nodes Raft treats as live."""
+"""Decide from link heartbeats which nodes Raft treats as live.
+
+This keeps one election, caused by a stall, from causing more. In exchange, a silent failure of a
+slow Raft leader takes about 3 s to detect. The leader does not tolerate slow followers, so that a
+minority rejects publishes as early as usual.
+"""
 
 from collections.abc import Collection
 from typing import Final

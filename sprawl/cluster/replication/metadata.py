@@ -1,6 +1,13 @@
 """Sends the metadata broadcast, which tells nodes about the topics and subscriptions of all slots.
 
 The native log builds and applies the messages. This module chooses the slots and the timing.
+
+A record is authoritative in its own slot, so no single slot can block the creation of topics. While
+that slot's leader is unreachable, partition leaders accept publishes under the last configuration
+that they know, even if the topic has been deleted since. Retention, compaction and the removal of
+deleted topics wait.
+
+Every node holds all metadata in memory, and receives every change.
 """
 
 from collections.abc import Callable

@@ -2,6 +2,10 @@
 
 A partition's summary stands for all ranges between its first and its last one. The engine gets
 the expiries of a range only shortly before they can be due.
+
+A range is deferred by its first append time plus the partition's shortest TTL, which never rises. A
+partition that has uploaded both short and long TTLs therefore loads all ranges that are older than
+the short one.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""The tables of the catalogue, and the encoding of their rows. See docs/design/catalogue.md."""
+"""The tables of the catalogue, and the encoding of their rows. See docs/design/formats.md."""
 
 import struct
 import zlib

@@ -1,7 +1,9 @@
 """The local catalogue of the cloud tier: which segment holds which offsets.
 
 It is derived from durable ``$sys.manifest`` records, and only its totals are in memory. Methods
-block: read on pool threads, and write in committer tasks. See docs/design/catalogue.md.
+block: read on pool threads, and write in committer tasks.
+
+Manifest parts are stored without loss, so peers and backups get the bytes that were replicated.
 """
 
 from collections.abc import Iterable, Iterator, Mapping

@@ -2,6 +2,9 @@
 
 Uploads that are still on the local disk are omitted: a snapshot carries their batches and manifest
 records as entries. This blocks, so call it on a pool thread.
+
+The outputs of a merge sort after its inputs, so a receiver can have both until it replays the
+replacement.
 """
 
 from collections.abc import Iterator, Mapping

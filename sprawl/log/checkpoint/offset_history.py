@@ -1,7 +1,7 @@
 """The group offsets that transactions have replaced, which let a restore from the bucket undo them.
 
 A group's leader writes one record per transaction and partition. They stay on disk until the
-transaction recovery point passes them. See docs/design/cloud.md.
+transaction recovery point passes them.
 """
 
 import struct

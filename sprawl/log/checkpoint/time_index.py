@@ -1,4 +1,4 @@
-"""The pages of the time index, as records of ``$sys.subscriptions``. See docs/design/time-index.md."""
+"""The pages of the time index, as records of ``$sys.subscriptions``."""
 
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -3,6 +3,10 @@
 A batch is shortened if some of its records are settled, and is otherwise kept or removed whole. Kept
 batches retain their positions, and are verified before anything is removed. Removed ranges get
 explicit markers, so an unmarked hole still means corruption.
+
+Without cleaning, one live message would keep all later windows on disk. Appending the live batches
+again would break the rule that offsets ascend with log positions, and a separate list of holes
+could disagree with the log after a crash.
 """
 
 import asyncio

@@ -1,6 +1,6 @@
 """Find the settled records of a window, which lie above their partitions' log start offsets.
 
-These functions block, and raise LogDamaged. See "Settled ranges" in docs/design/storage.md.
+These functions block, and raise LogDamaged. See docs/design/storage.md.
 """
 
 from collections.abc import Iterable, Iterator

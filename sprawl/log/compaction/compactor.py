@@ -1,4 +1,14 @@
-"""Schedule compaction passes, and scan partitions for the latest record of each key."""
+"""Schedule compaction passes, and scan partitions for the latest record of each key.
+
+A partition that has as many new records as it had keys gets an ordinary pass, which rewrites only
+the windows or segments that are half obsolete. A full pass removes every obsolete record. It runs
+at startup, on request, when tombstones are due, and after changes either daily or at the maximum
+lag.
+
+A reader can see a value on one replica and continue on another. Before tombstone retention starts,
+a replica therefore asks the slot's other replicas and learners for their clean offsets, and uses
+the lowest. Tombstones stay while one of those nodes is down.
+"""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence

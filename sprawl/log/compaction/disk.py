@@ -2,6 +2,9 @@
 
 A compacted entry keeps its position and is followed by a cleaned range. Each replica does this by
 itself, so a compacted entry is never replicated, pruned or fetched from a peer.
+
+A follower that needs a compacted entry gets a snapshot, which replaces the whole slot. It therefore
+cannot keep a value and miss its tombstone.
 """
 
 import logging

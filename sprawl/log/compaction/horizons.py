@@ -2,6 +2,13 @@
 
 It begins once their keys' older records are gone from every replica, not when they were appended. A
 reader that saw such a record therefore has the whole retention time to reach the tombstone.
+
+A partition has one horizon at a time, so a tombstone can stay for twice its retention.
+
+A delayed value stays until it is due, and so does its tombstone. If the value is due only after the
+current horizon and the next one have ended, its tombstone is *pinned*, and does not hold back the
+later ones. A horizon that passes it expires before the value is due, so the pinned tombstone still
+gets its whole retention afterwards.
 """
 
 import struct

@@ -1,6 +1,10 @@
 """Build and decode the summary of a group of windows, which stands in for their indexes.
 
-A summary is derived data: a missing or corrupt one is built again. See docs/design/storage.md.
+A summary is derived data: a missing or corrupt one is built again.
+
+Recovery loads a summary's totals instead of the indexes, unless a log start offset falls inside the
+group or too many of its batches have TTLs. Lookups use its directory to skip the windows that lack
+their partition or slot.
 """
 
 from collections.abc import Iterable, Sequence

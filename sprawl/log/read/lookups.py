@@ -1,4 +1,8 @@
-"""Look up sealed data by slot sequence, idempotency key or subscription key."""
+"""Look up sealed data by slot sequence, idempotency key or subscription key.
+
+A key that the job index does not cover is searched in each window, newest first. One index for the
+whole log would cost a random write per message.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence

@@ -1,4 +1,10 @@
-"""Look up the batches of a read that serves many partitions. Runs on pool threads."""
+"""Look up the batches of a read that serves many partitions. Runs on pool threads.
+
+With hundreds of partitions, the batches of one page are spread over hundreds of megabytes of the
+log. A read plan takes the batches of all requested partitions in log order instead, so a consumer
+of the whole topic reads sequentially. The plan starts with the partition that was served longest
+ago, so no partition starves.
+"""
 
 from typing import Final
 

@@ -4,6 +4,10 @@ The batches of all partitions are interleaved in the log. If consumers want most
 them, the kernel's sequential read-ahead is fastest, although each page has only some of its batches.
 Otherwise only the wanted batches should be read, many at a time. Large, scattered batches bypass the
 page cache instead. While reads are served from the page cache, nothing is prefetched.
+
+A second consumer of the same batches uses the page cache, so the device reads a batch twice for any
+number of consumers at nearby offsets. Small batches of one among many partitions cost one device
+read each, of at least 4 KiB.
 """
 
 import threading

@@ -1,8 +1,9 @@
 """Keep the indexes and extents of the windows that consumers of a backlog are reading.
 
-Reading a page from cached windows needs no LMDB transaction. Cached extents may be out of date, so
-they are only for reads that verify each entry against the index and fall back to the store. Only
-compaction changes the contents of an entry, and it replaces the ``Window``.
+Looking up small batches in LMDB costs more than copying them, and a page from cached windows needs
+no transaction. Cached extents may be out of date, so they are only for reads that verify each entry
+against the index and fall back to the store. Only compaction changes the contents of an entry, and
+it replaces the ``Window``.
 """
 
 import threading

@@ -2,7 +2,7 @@
 
 Records are applied when their window is sealed, so they are known to be committed. They produce the
 same catalogue as on the leader, with local log positions. Records that were already applied are
-skipped. See docs/design/cloud.md.
+skipped.
 """
 
 import asyncio

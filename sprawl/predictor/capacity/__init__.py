@@ -1,5 +1,7 @@
 """Estimate how full a cluster is, what runs out first, and what to do about it.
 
 ``monitor`` measures one node with the models in ``cpu`` and ``disk``, and ``plan`` combines the
-nodes' reports. None of this needs the worker process. See docs/design/capacity.md.
+nodes' reports. None of this needs the worker process.
+
+Disk bandwidth and fsync latency are not modelled, so a slow disk can limit a node before its CPU.
 """

@@ -3,6 +3,11 @@
 Busy time overstates that share. It includes timers, and a lightly loaded node spends most of the rest
 on wakeups and small commits, which more load spreads over more requests. The constants are
 empirical; ``python -m bench.capacity`` measures their error.
+
+Because of group commit, a node can be 90% busy at a third of its highest rate. The constants were
+fitted on one machine. Heavy reads between frequent commits can count as overhead, which understates
+saturation. Waiting for a CPU is measured only on Linux, and excludes the time that a hypervisor
+steals.
 """
 
 from collections import deque

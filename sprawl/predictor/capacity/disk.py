@@ -1,4 +1,8 @@
-"""Project a node's disk usage from each topic's growth and retention limits."""
+"""Project a node's disk usage from each topic's growth and retention limits.
+
+Compaction, acknowledged retention and the messages' own TTLs count through the net growth. The
+projection ignores daily cycles, retention holds and the files of other programs.
+"""
 
 from collections.abc import Sequence
 from typing import Final

@@ -7,6 +7,9 @@
 Nothing writes to the old file, and step 3 is the commit point. An import that stops before it is
 undone and starts over. Recovery then replays the old journal as usual. Everything here blocks, and
 needs the data directory's lock.
+
+Copying the payloads at startup would keep the node down for minutes. It would also double the disk
+usage, because an LMDB file never shrinks.
 """
 
 import errno

@@ -2,6 +2,10 @@
 
 Each step is an ordinary rewrite, so a crash loses at most that step. The log store punches out the
 pages that a step leaves, and unlinks the adopted file with its last extent.
+
+There is no progress record: the remaining work is the set of extents that still refer to that file.
+If its pages cannot be punched out, the move waits until a second copy of the remaining payloads
+fits.
 """
 
 import asyncio

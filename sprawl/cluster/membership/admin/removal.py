@@ -1,4 +1,10 @@
-"""Remove members from the cluster, and assess the data loss of a forced removal."""
+"""Remove members from the cluster, and assess the data loss of a forced removal.
+
+A forced removal drops a member that does not respond from every replica set, even where the last
+replica may be behind. A slot without replicas starts empty on its preferred node, which has the
+slot's metadata from the broadcast. The removed members may be a majority of the old voters, so Raft
+keeps their ids, and the survivors reject their links until they join as new nodes.
+"""
 
 import asyncio
 import logging

@@ -2,6 +2,9 @@
 
 A stale member is replaced only while other nodes lead and store all of its slots and have a
 majority without it.
+
+A stale directory may have forgotten votes and acknowledgements. The check compares boot counters,
+so it cannot detect a copy that was taken during the node's latest boot.
 """
 
 import asyncio

@@ -2,6 +2,10 @@
 
 Such a node looks new and may bootstrap. It finds out only when a member of the original cluster,
 the *caller*, dials its address or probes it as a seed.
+
+A node without seeds has no peer to ask, and must not delay a lone start. Members therefore redial a
+closed port quickly, and the node binds its cluster port first, so their connections wait in the
+backlog while it starts. A new or empty node identifies those connections before it serves.
 """
 
 import asyncio

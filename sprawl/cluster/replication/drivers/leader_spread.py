@@ -1,4 +1,9 @@
-"""Moves the slots of new partitions to their leaders before the partitions exist."""
+"""Moves the slots of new partitions to their leaders before the partitions exist.
+
+A partition's slot is a hash of its topic's name, so a small topic would often have several leaders
+on one node. Only slots without a partition of a live topic are moved, so the spread becomes less
+even once a cluster has thousands of partitions. Load balancing takes precedence over an override.
+"""
 
 import asyncio
 import logging

@@ -3,6 +3,11 @@
 The node first tries to repair the log from its peers, and restarts with it. It gives up only when
 other nodes lead all its slots, which proves that they have every committed entry, or when an
 operator accepts the loss. See docs/design/replication.md.
+
+Entries do not record the offsets that partitions skip after a loss, so a replica that needs no
+snapshot would not learn of them. The node therefore commits ``RecordLoss`` before it accepts a
+loss, which makes the next leader append skip entries. A log with a corrupt state record is never
+reinstated, so accepting its loss lets a stale replica lead.
 """
 
 import logging

@@ -2,6 +2,10 @@
 
 Deposing a leader starts a leaderless epoch, which fences it. The replicas then report their log
 positions to the Raft leader, which picks the winners by the rules in ``failover``.
+
+A leader has failed when gossip declares it dead, or when its link is down and its host refuses
+connections. A wrong verdict costs only an election. Replicas do not persist epochs, so a restarted
+node passes a Raft read barrier before it participates, and its slots get new epochs.
 """
 
 import logging

@@ -2,6 +2,10 @@
 
 Both take the same steps: add the target node to the write quorum, wait for it to catch up, then
 propose the next epoch. A leadership transfer also pauses writes while it waits.
+
+A transfer ends with an ordinary failover in which the target wins a tie. Naming the new leader in
+one step would be unsafe, because the old one can still commit entries, such as acks, with the third
+replica. An interrupted transfer needs no cleanup.
 """
 
 from collections.abc import Collection, Mapping
