@@ -10,11 +10,11 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 
 | Subject | Modules |
 |---|---|
-| Public API | ``client``, ``message``, ``bounds``, ``durations`` |
+| Public API | ``client``, ``client_*``, ``message``, ``bounds``, ``durations`` |
 | Requests | ``caller``, ``retry``, ``problem``, ``node_warnings``, ``outage_log``, ``_health`` |
 | Connections | ``pool``, ``http``, ``address``, ``urls`` |
 | Credentials | ``credentials``, ``token_source``, ``tls_errors``, ``tickets`` |
-| Single publishes | ``publisher``, ``publish``, ``publish_encoder`` |
+| Single publishes | ``publisher``, ``publish``, ``publish_encoder``, ``placed`` |
 | Transactions and replies | ``transaction``, ``replies`` |
 | Job batches | ``job_batches`` |
 | Batched publishes | ``producer``, ``batch``, ``dispatcher``, ``partition_sender`` |
@@ -31,16 +31,18 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | The worker command's hooks | ``worker_monitor``, ``supervision`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
 | Following a job | ``job_status``, ``job_steps``, ``job_timeline``, ``job_ids`` |
-| Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |
+| Result types | ``explain``, ``cancellation``, ``promotion``, ``effects``, ``_jobs``, ``_record`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |
 | Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |
 | Event loops and processes | ``loop_state``, ``forking``, ``exit_flush``, ``exit_suspension`` |
+| Imports on first use | ``lazy``, ``_exports`` |
 | Logging | ``_logging`` |
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
+
+from sprawl.client._exports import lazy_exports
 
 if TYPE_CHECKING:
     from sprawl.client.backend import Delivery
@@ -53,6 +55,25 @@ if TYPE_CHECKING:
     from sprawl.client.stopping import JobStopped
     from sprawl.client.subscription import Subscription
     from sprawl.errors import SprawlError
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "Client": "sprawl.client.client:Client",
+            "Delivery": "sprawl.client.backend:Delivery",
+            "JobStopped": "sprawl.client.stopping:JobStopped",
+            "Job": "sprawl.client.job_batches:Job",
+            "JobBatch": "sprawl.client.job_batches:JobBatch",
+            "LeasedMessage": "sprawl.client.lease:LeasedMessage",
+            "Message": "sprawl.client.message:Message",
+            "Outgoing": "sprawl.client.message:Outgoing",
+            "Producer": "sprawl.client.producer:Producer",
+            "Reader": "sprawl.client.reader:Reader",
+            "Receipt": "sprawl.client.message:Receipt",
+            "SprawlError": "sprawl.errors:SprawlError",
+            "Subscription": "sprawl.client.subscription:Subscription",
+        },
+    )
 
 __all__ = [
     "Client",
@@ -69,31 +90,3 @@ __all__ = [
     "SprawlError",
     "Subscription",
 ]
-
-_MODULES: Final = {
-    "Client": "sprawl.client.client",
-    "Delivery": "sprawl.client.backend",
-    "JobStopped": "sprawl.client.stopping",
-    "Job": "sprawl.client.job_batches",
-    "JobBatch": "sprawl.client.job_batches",
-    "LeasedMessage": "sprawl.client.lease",
-    "Message": "sprawl.client.message",
-    "Outgoing": "sprawl.client.message",
-    "Producer": "sprawl.client.producer",
-    "Reader": "sprawl.client.reader",
-    "Receipt": "sprawl.client.message",
-    "SprawlError": "sprawl.errors",
-    "Subscription": "sprawl.client.subscription",
-}
-
-if not TYPE_CHECKING:
-
-    def __getattr__(name: str) -> object:
-        # Imported on first use, so that `sprawlctl pub` does not load workers and producers.
-        if name not in _MODULES:
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        globals()[name] = getattr(import_module(_MODULES[name]), name)
-        return globals()[name]
-
-    def __dir__() -> list[str]:
-        return sorted({*globals(), *__all__})

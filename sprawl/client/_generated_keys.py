@@ -5,7 +5,7 @@ the topic's window is 0, and do not keep it as a job id. The form must match ``i
 ``native/formats/src/batch/dedup_hashes.rs``.
 """
 
-import secrets
+import os
 from typing import Final
 
 MARK: Final = "ffe5c1"
@@ -13,4 +13,4 @@ MARK: Final = "ffe5c1"
 
 def new_key_prefix() -> str:
     """Return 24 hex digits that no other client, thread or process gets."""
-    return MARK + secrets.token_hex(9)
+    return MARK + os.urandom(9).hex()

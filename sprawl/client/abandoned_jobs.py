@@ -10,10 +10,10 @@ import time
 from contextlib import closing
 from typing import Final
 
-from sprawl.client._jobs import promote_message
 from sprawl.client._logging import get_logger
 from sprawl.client.caller import Caller
 from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
+from sprawl.client.promotion import promote_message
 from sprawl.client.retry import Retry
 from sprawl.errors import SprawlError
 

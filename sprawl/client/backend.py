@@ -1,10 +1,13 @@
 """Select the compiled code of ``sprawl-node`` if it is installed, and pure Python otherwise.
 
-This is the only client module that imports the extensions.
+This is the only client module that imports the extensions. It does so on first use, because a
+single publish rarely needs them.
 """
 
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
+
+from sprawl.client._exports import lazy_exports
 
 __all__ = [
     "IS_NATIVE",
@@ -23,18 +26,22 @@ __all__ = [
 IS_NATIVE: Final = find_spec("sprawl._native") is not None
 
 # Type checkers see the Python versions, which are part of both distributions.
-if TYPE_CHECKING or not IS_NATIVE:
+if TYPE_CHECKING:
     from sprawl.client.pure.collect import Collected, Collector, Delivery
     from sprawl.client.pure.cursor import cursor_decode, cursor_encode, topic_id_text
     from sprawl.client.pure.murmur import murmur2
     from sprawl.client.pure.record_batch import decode_batches, encode_batch
 else:
-    from sprawl._hot.collect import Collected, Collector, Delivery
-    from sprawl._native import (
-        cursor_decode,
-        cursor_encode,
-        decode_batches,
-        encode_batch,
-        murmur2,
-        topic_id_text,
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            name: f"sprawl.{native if IS_NATIVE else pure}:{name}"
+            for native, pure, names in (
+                ("_hot.collect", "client.pure.collect", "Collected Collector Delivery"),
+                ("_native", "client.pure.cursor", "cursor_decode cursor_encode topic_id_text"),
+                ("_native", "client.pure.murmur", "murmur2"),
+                ("_native", "client.pure.record_batch", "decode_batches encode_batch"),
+            )
+            for name in names.split()
+        },
     )

@@ -7,44 +7,16 @@ Each part that is not split receives exactly one result.
 import asyncio
 from collections.abc import Callable
 from types import TracebackType
-from typing import Final, NamedTuple
+from typing import Final
 
 from sprawl.client.backend import Collected, Delivery
 from sprawl.client.codec import IDEMPOTENCY_KEY
 from sprawl.client.message import Receipt
+from sprawl.client.placed import Placed
 from sprawl.errors import SprawlError
 
 Record = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes]] | None, int]
 """Encoder input: key, value, headers and timestamp in milliseconds."""
-
-
-class Placed(NamedTuple):
-    """The broker's acknowledgement of records appended to one partition in one request."""
-
-    topic_id: str
-    partition: int
-    base_offset: int
-    timestamp_ms: int
-    reached: str
-    replicas_count: int
-    fsynced_count: int
-    is_duplicate: bool
-
-    def receipt(self, topic: str, position: int, idempotency_key: str | None = None) -> Receipt:
-        """Return the receipt of the record at index ``position`` within the request."""
-        offset = self.base_offset + position
-        return Receipt(
-            id=f"{self.topic_id}-{self.partition}-{offset}" if self.topic_id else "",
-            topic=topic,
-            partition=self.partition,
-            offset=offset,
-            timestamp_ms=self.timestamp_ms,
-            reached=self.reached,
-            replicas_count=self.replicas_count,
-            fsynced_count=self.fsynced_count,
-            is_duplicate=self.is_duplicate,
-            idempotency_key=idempotency_key,
-        )
 
 
 class Part:

@@ -1,6 +1,6 @@
-"""Record header encoding, and the batch and cursor codecs.
+"""Encode the headers of a record, and name the compression codecs of a batch.
 
-Batches use Apache Kafka's RecordBatch v2 format.
+Batches use Apache Kafka's RecordBatch v2 format. ``backend`` encodes and decodes them.
 """
 
 from collections.abc import Mapping, Sequence
@@ -8,13 +8,6 @@ from typing import Any, Final
 
 from sprawl import limits
 from sprawl.client._values import TextLike, plain_text
-from sprawl.client.backend import (
-    cursor_decode,
-    cursor_encode,
-    decode_batches,
-    encode_batch,
-    topic_id_text,
-)
 from sprawl.client.delay import DELAY_PREFIXES
 from sprawl.client.durations import WholeSeconds, to_whole_seconds
 from sprawl.client.reserved_headers import (
@@ -32,12 +25,7 @@ __all__ = [
     "CONTENT_TYPE",
     "IDEMPOTENCY_KEY",
     "TTL",
-    "cursor_decode",
-    "cursor_encode",
-    "decode_batches",
-    "encode_batch",
     "headers_of",
-    "topic_id_text",
 ]
 
 CODECS: Final[Mapping[str, int]] = {"none": 0, "gzip": 1, "snappy": 2, "lz4": 3, "zstd": 4}

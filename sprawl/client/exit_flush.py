@@ -1,10 +1,10 @@
 """Flush producers that still have pending messages when the process exits."""
 
 import atexit
+import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from multiprocessing.util import Finalize
 from typing import Any, Final, Protocol
 
 from sprawl.client import bounds, forking
@@ -32,7 +32,7 @@ class _Registry:
 
     def __init__(self) -> None:
         self._producers: set[Flushable] = set()
-        self._finalizer: Finalize[None] | None = None
+        self._finalizer: Any = None
         atexit.register(self._flush_all)
         forking.register(self)
 
@@ -40,8 +40,10 @@ class _Registry:
         """Flush ``producer`` at exit unless it is discarded first."""
         self._producers.add(producer)
         # A multiprocessing child skips atexit handlers and clears inherited finalizers.
+        # It has already imported this module, which other processes do not need.
         if self._finalizer is None or not self._finalizer.still_active():
-            self._finalizer = Finalize(None, self._flush_all, exitpriority=0)
+            finalize = getattr(sys.modules.get("multiprocessing.util"), "Finalize", None)
+            self._finalizer = finalize and finalize(None, self._flush_all, exitpriority=0)
 
     def discard(self, producer: Flushable) -> None:
         """Stop tracking ``producer``."""

@@ -4,13 +4,16 @@ A child inherits the parent's sockets, event loops, locks and buffered messages,
 threads. The parent still owns all of these, so the child must neither use nor finalize them.
 """
 
+import _thread
 import codecs
-import ctypes
+import logging  # noqa: F401 - its fork handler takes a lock that imports need, so must run after ours
 import os
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from importlib import import_module
+from types import ModuleType
 from typing import Final, Protocol
 from weakref import WeakSet
 
@@ -23,9 +26,11 @@ class ForkAware(Protocol):
 
 
 _registered: Final[WeakSet[ForkAware]] = WeakSet()
-# The thread of each operation that a fork should not interrupt.
-_guards: Final[dict[object, int]] = {}
-_FORK_DELAY_S_MAX: Final = 1.0
+# The thread and the time limit of each operation that a fork should not interrupt.
+_guards: Final[dict[object, tuple[int, float]]] = {}
+# Held during a fork, so that no such operation starts. gevent does not patch this type.
+_fork_lock = _thread.RLock()
+_IMPORT_S_MAX: Final = 30.0
 
 
 def register(instance: ForkAware) -> None:
@@ -34,23 +39,46 @@ def register(instance: ForkAware) -> None:
 
 
 @contextmanager
-def delay_fork() -> Iterator[None]:
-    """Make a fork in another thread wait briefly for this block, which may hold libc locks."""
+def delay_fork(limit_s: float = 1.0) -> Iterator[None]:
+    """Make a fork in another thread wait up to ``limit_s`` for this block, which may hold locks."""
     token = object()
-    _guards[token] = threading.get_ident()
+    with _fork_lock:
+        _guards[token] = threading.get_ident(), limit_s
     try:
         yield
     finally:
         _guards.pop(token, None)
 
 
-def _wait_for_guards() -> None:
-    deadline_s = time.monotonic() + _FORK_DELAY_S_MAX
-    while set(_guards.values()) - {threading.get_ident()} and time.monotonic() < deadline_s:
+def import_safely(name: str) -> ModuleType:
+    """Import a module. A child that is forked during an import would deadlock on that module."""
+    with delay_fork(_IMPORT_S_MAX):
+        return import_module(name)
+
+
+def _prepare_fork() -> None:
+    import ctypes  # noqa: F401 - for the child, where an import can deadlock
+
+    started_s = time.monotonic()
+    while True:
+        _fork_lock.acquire()
+        waited_s, own = time.monotonic() - started_s, threading.get_ident()
+        if all(thread == own or waited_s >= limit_s for thread, limit_s in _guards.copy().values()):
+            return
+        _fork_lock.release()
         time.sleep(0.001)
 
 
+def _finish_fork() -> None:
+    with suppress(RuntimeError):  # An interrupt has ended ``_prepare_fork`` without the lock.
+        _fork_lock.release()
+
+
 def _reset_all() -> None:
+    import ctypes
+
+    global _fork_lock  # noqa: PLW0603 - the parent's threads may be waiting for the old one
+    _fork_lock = _thread.RLock()
     _guards.clear()
     instances = list(_registered)
     # Leak the inherited state, even past interpreter shutdown. Its finalizers would remove the
@@ -64,4 +92,4 @@ def _reset_all() -> None:
 
 # Connecting imports this codec lazily. A child forked during that import would deadlock on it.
 codecs.lookup("idna")
-os.register_at_fork(before=_wait_for_guards, after_in_child=_reset_all)
+os.register_at_fork(before=_prepare_fork, after_in_parent=_finish_fork, after_in_child=_reset_all)

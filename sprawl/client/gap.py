@@ -7,7 +7,7 @@ is reported to the application.
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from sprawl.client.codec import cursor_decode, cursor_encode, topic_id_text
+from sprawl.client.backend import cursor_decode, cursor_encode, topic_id_text
 from sprawl.client.message import Gap, Message
 
 Places = Mapping[tuple[str, int], int]

@@ -25,19 +25,17 @@ from itertools import islice
 from typing import Final
 from urllib.parse import quote
 
-import msgspec
-
 from sprawl.client import bounds
 from sprawl.client._values import plain_text
 from sprawl.client.address import Address
-from sprawl.client.batch import Part, Placed
+from sprawl.client.backend import encode_batch
+from sprawl.client.batch import Part
 from sprawl.client.caller import Caller
-from sprawl.client.codec import IDEMPOTENCY_KEY, encode_batch
+from sprawl.client.codec import IDEMPOTENCY_KEY
 from sprawl.client.http import Connection, Request, Response
-from sprawl.client.message import milliseconds
+from sprawl.client.placed import placed_of
 from sprawl.client.pool import Pool, is_hop_error
-from sprawl.client.problem import error_of, error_of_members
-from sprawl.errors import BadAnswer, Closed, SprawlError, Timeout
+from sprawl.errors import Closed, SprawlError, Timeout
 
 _SEQUENCE_MODULUS: Final = 2**31
 _EPOCH_MAX: Final = 2**15 - 1
@@ -347,52 +345,3 @@ def _mark_retrieved(future: asyncio.Future[Response]) -> None:
     """Stop asyncio from logging the future's exception as never retrieved."""
     if not future.cancelled():
         future.exception()
-
-
-class _Durability(msgspec.Struct, frozen=True):
-    reached: str
-    replicas: int = 1
-    fsynced: int = 0
-
-
-class _Result(msgspec.Struct, frozen=True):
-    partition: int
-    base_offset: int
-    timestamp: str
-    durability: _Durability
-    id: str = ""
-    duplicate: bool = False
-
-
-class _Results(msgspec.Struct, frozen=True):
-    results: list[msgspec.Raw]
-
-
-_RESULTS_DECODER = msgspec.json.Decoder(_Results)
-_RESULT_DECODER = msgspec.json.Decoder(_Result)
-
-
-def placed_of(response: Response) -> Placed:
-    """Parse the response to a batch. Raise the error it contains, or ``BadAnswer``."""
-    if response.status >= 400:
-        raise error_of(response)
-    try:
-        (raw,) = _RESULTS_DECODER.decode(response.body).results
-        members = msgspec.json.decode(raw)
-        if "base_offset" not in members:
-            status = members.get("status")
-            raise error_of_members(members, status if isinstance(status, int) else 500)
-        result = _RESULT_DECODER.decode(raw)
-        timestamp_ms = milliseconds(result.timestamp)
-    except (msgspec.DecodeError, ValueError, TypeError, AttributeError) as error:
-        raise BadAnswer(f"invalid response to a batch: {error}") from error
-    return Placed(
-        topic_id=result.id.partition("-")[0],
-        partition=result.partition,
-        base_offset=result.base_offset,
-        timestamp_ms=timestamp_ms,
-        reached=result.durability.reached,
-        replicas_count=result.durability.replicas,
-        fsynced_count=result.durability.fsynced,
-        is_duplicate=result.duplicate,
-    )

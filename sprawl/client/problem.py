@@ -4,7 +4,6 @@ Every status of 400 or above becomes an exception, even if the body is a proxy's
 """
 
 from collections.abc import Mapping
-from http import HTTPStatus
 from typing import Final
 
 import msgspec
@@ -41,7 +40,7 @@ def _error_code(members: Mapping[str, object], status: int) -> str:
         return named
     if known := _ERROR_CODE_BY_STATUS.get(status):
         return known
-    return "internal_error" if status >= HTTPStatus.INTERNAL_SERVER_ERROR else "bad_request"
+    return "internal_error" if status >= 500 else "bad_request"
 
 
 def _parse_retry_after(value: object) -> int | None:

@@ -13,13 +13,13 @@ from urllib.parse import quote
 
 import msgspec
 
+from sprawl.client import backend
 from sprawl.client._values import TextLike, plain_text
-from sprawl.client.backend import Delivery
-from sprawl.client.codec import RepeatedHeaders, encode_batch, headers_of
+from sprawl.client.codec import RepeatedHeaders, headers_of
 from sprawl.client.delay import DELAY_HEADER, with_delay
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
-from sprawl.client.partition_sender import placed_of
+from sprawl.client.placed import placed_of
 from sprawl.client.replacement import RequestHeaders
 from sprawl.client.validation import check_payload, encode_payload, to_bytes
 from sprawl.errors import BadAnswer, SprawlError, error_for
@@ -58,7 +58,9 @@ def publish_request(
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
         record = (key, None if message.data is None else data, record_headers, now_ms)
-        return Request("POST", target, tuple(headers), encode_batch([record]), is_publish=True)
+        return Request(
+            "POST", target, tuple(headers), backend.encode_batch([record]), is_publish=True
+        )
     if message.data is None:
         target += "?tombstone=true"
     if message.content_type is not None:
@@ -228,7 +230,7 @@ def _prepare(message: Outgoing) -> Outgoing:
     )
 
 
-async def batch_receipts(deliveries: Sequence[Delivery | SprawlError]) -> list[Receipt]:
+async def batch_receipts(deliveries: Sequence[backend.Delivery | SprawlError]) -> list[Receipt]:
     """Return all receipts, or raise the first error with every result in ``members``."""
     results: list[Receipt | SprawlError] = []
     for delivery in deliveries:

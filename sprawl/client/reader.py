@@ -21,8 +21,8 @@ import msgspec
 from sprawl.client import bounds, forking
 from sprawl.client._logging import get_logger
 from sprawl.client._values import TextLike, encode_query, plain_text, topic_name
+from sprawl.client.backend import cursor_decode, decode_batches, topic_id_text
 from sprawl.client.caller import Caller
-from sprawl.client.codec import cursor_decode, decode_batches, topic_id_text
 from sprawl.client.decrypting import EncryptedPage
 from sprawl.client.encryption import Encryption
 from sprawl.client.gap import first_offsets, gaps_of, moved, parted, places_of

@@ -1,6 +1,6 @@
 """Encode the options of a publish that replaces a waiting job."""
 
-import secrets
+import os
 from typing import Literal
 
 from sprawl.client._values import TextLike
@@ -33,7 +33,7 @@ def replacement_headers(
         raise invalid_parameter(f'on_duplicate must be "keep" or "replace", not {on_duplicate!r}')
     if not idempotency_key:
         raise invalid_parameter('on_duplicate="replace" needs an idempotency_key, the job\'s id')
-    request = secrets.token_hex(16) if request_id is None else _checked_request_id(request_id)
+    request = os.urandom(16).hex() if request_id is None else _checked_request_id(request_id)
     headers = ("Sprawl-On-Duplicate", "replace"), ("Sprawl-Request-Id", request)
     if max_delay_s is None:
         return headers

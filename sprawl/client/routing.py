@@ -9,7 +9,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from sprawl.client.backend import murmur2
+from sprawl.client import backend
 
 # A topic that is undeleted under a new name stays in the slots of its original name.
 _RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{12}[acegikmoqsuwy246]\Z")
@@ -18,7 +18,7 @@ _RESTORED_SUFFIX: Final = re.compile(r"~restored-[a-z2-7]{12}[acegikmoqsuwy246]\
 def partition_of(key: bytes, partitions_count: int, partitioner: str = "xxh3") -> int:
     """Return the partition for ``key``. ``partitions_count`` must be at least 1."""
     if partitioner == "murmur2":
-        return (murmur2(key) & 0x7FFFFFFF) % partitions_count
+        return (backend.murmur2(key) & 0x7FFFFFFF) % partitions_count
     return xxh3_64_intdigest(key) % partitions_count
 
 

@@ -4,48 +4,64 @@ Each ``Client`` runs an asyncio client on a private event loop in a daemon threa
 thread are submitted to that loop and wait for the result.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Self, Unpack
+from typing import TYPE_CHECKING, Any, Self, Unpack
 
 from msgspec import UNSET
 
-from sprawl.client import bounds
+from sprawl.client import bounds, lazy
+from sprawl.client._exports import lazy_exports
+from sprawl.client._threads import is_gevent_patched
 from sprawl.client._values import TextLike
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.client import Client as AsyncClient
 from sprawl.client.credentials import DEFAULT_URL, FilePath, options_from_env
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.encryption import Encryption
-from sprawl.client.final_failure import FailureHook
-from sprawl.client.job_batches import Job, JobBatch
 from sprawl.client.message import Message, Outgoing, Receipt
-from sprawl.client.producer import OnFull
-from sprawl.client.producer import Producer as AsyncProducer
 from sprawl.client.publisher import PublishOptions
-from sprawl.client.reader import OnGap
-from sprawl.client.reader import Reader as AsyncReader
 from sprawl.client.replacement import OnDuplicate, replacement_headers
-from sprawl.client.stopping import JobStopped
-from sprawl.client.subscription import Subscription as AsyncSubscription
-from sprawl.client.subscriptions import SubscriptionOptions
-from sprawl.client.sync_dead_letters import DeadLetters
-from sprawl.client.sync_job_batches import JobBatches
 from sprawl.client.sync_methods import blocking, blocking_iterator
-from sprawl.client.sync_producer import Delivery, Producer
 from sprawl.client.sync_publisher import BlockingPublisher
-from sprawl.client.sync_schedules import Schedules
-from sprawl.client.sync_subscription import LeasedMessage, Subscription, Subscriptions
 from sprawl.client.token_source import Token
-from sprawl.client.topics import TopicDetails
-from sprawl.client.topics import Topics as AsyncTopics
-from sprawl.client.transaction import BlockingTransaction as Transaction
-from sprawl.client.worker import BlockingWorker, Handler, WorkerTopics
 from sprawl.errors import Closed, SprawlError
+
+if TYPE_CHECKING:
+    from sprawl.client.job_batches import Job, JobBatch
+    from sprawl.client.stopping import JobStopped
+    from sprawl.client.sync_dead_letters import DeadLetters
+    from sprawl.client.sync_job_batches import JobBatches
+    from sprawl.client.sync_producer import Delivery, Producer
+    from sprawl.client.sync_reader import Reader
+    from sprawl.client.sync_schedules import Schedules
+    from sprawl.client.sync_subscription import LeasedMessage, Subscription, Subscriptions
+    from sprawl.client.sync_topics import Topics
+    from sprawl.client.transaction import BlockingTransaction as Transaction
+else:
+    __getattr__, __dir__ = lazy_exports(
+        globals(),
+        {
+            "DeadLetters": "sprawl.client.sync_dead_letters:DeadLetters",
+            "Delivery": "sprawl.client.sync_producer:Delivery",
+            "Job": "sprawl.client.job_batches:Job",
+            "JobBatch": "sprawl.client.job_batches:JobBatch",
+            "JobBatches": "sprawl.client.sync_job_batches:JobBatches",
+            "JobStopped": "sprawl.client.stopping:JobStopped",
+            "LeasedMessage": "sprawl.client.sync_subscription:LeasedMessage",
+            "Producer": "sprawl.client.sync_producer:Producer",
+            "Reader": "sprawl.client.sync_reader:Reader",
+            "Schedules": "sprawl.client.sync_schedules:Schedules",
+            "Subscription": "sprawl.client.sync_subscription:Subscription",
+            "Subscriptions": "sprawl.client.sync_subscription:Subscriptions",
+            "Topics": "sprawl.client.sync_topics:Topics",
+            "Transaction": "sprawl.client.transaction:BlockingTransaction",
+        },
+    )
 
 __all__ = [
     "Client",
+    "DeadLetters",
     "Delivery",
     "Encryption",
     "Job",
@@ -124,6 +140,8 @@ class Client:
         return self._client
 
     def __setstate__(self, client: AsyncClient) -> None:
+        if is_gevent_patched():
+            lazy.load_all()  # An import can take gevent's locks, which the loop's thread must not.
         self._client = self._api = client
         self._loop = BackgroundLoop(client)
         self._publisher = BlockingPublisher(client._publisher, self._loop)  # noqa: SLF001
@@ -225,7 +243,9 @@ class Client:
         with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
             return spans.record_receipt(span, send(traced_headers))
 
-    def transaction(self, *, idempotency_key: TextLike | None = None) -> Transaction:
+    def transaction(
+        self, *, idempotency_key: TextLike | None = None
+    ) -> lazy.transaction.BlockingTransaction:
         """Create a transaction, which stores messages in any topics together or not at all.
 
         Call its ``publish`` method inside ``with``. The messages are sent when the block ends,
@@ -240,7 +260,9 @@ class Client:
             A context manager. After the block, its ``receipts`` has one receipt per message.
         """
         publisher = self._client._publisher  # noqa: SLF001
-        return Transaction(self._loop, publisher, self._tracing, idempotency_key)
+        return lazy.transaction.BlockingTransaction(
+            self._loop, publisher, self._tracing, idempotency_key
+        )
 
     def producer(
         self,
@@ -248,10 +270,10 @@ class Client:
         linger_ms: float = bounds.PRODUCER_LINGER_MS,
         max_batch_bytes: int = bounds.PRODUCER_BATCH_BYTES,
         max_in_flight: int = bounds.PRODUCER_IN_FLIGHT_MAX,
-        on_full: OnFull = "block",
+        on_full: lazy.producer.OnFull = "block",
         durability: str | None = None,
         compression: str = "none",
-    ) -> Producer:
+    ) -> lazy.sync_producer.Producer:
         """Create a batching producer.
 
         Args:
@@ -269,9 +291,9 @@ class Client:
             InvalidRequest: An option is invalid.
         """
 
-        async def create() -> AsyncProducer:
+        async def create() -> lazy.producer.Producer:
             return self._client._create_producer(  # noqa: SLF001
-                AsyncProducer,
+                lazy.producer.Producer,
                 linger_ms=linger_ms,
                 max_batch_bytes=max_batch_bytes,
                 max_in_flight=max_in_flight,
@@ -280,7 +302,7 @@ class Client:
                 compression=compression,
             )
 
-        return Producer(
+        return lazy.sync_producer.Producer(
             self._loop, self._loop.call(create()), max_in_flight, on_full, self._tracing
         )
 
@@ -294,9 +316,9 @@ class Client:
         limit: int | None = None,
         key: bytes | TextLike | None = None,
         headers: Mapping[str, TextLike] | None = None,
-        on_gap: OnGap = "raise",
+        on_gap: lazy.reader.OnGap = "raise",
         wait_for_topic: bool = False,
-    ) -> Reader:
+    ) -> lazy.sync_reader.Reader:
         """Create a reader for a topic or pattern.
 
         Args:
@@ -317,7 +339,7 @@ class Client:
             An iterator over the messages. It sends no request until it is used.
         """
 
-        async def create() -> AsyncReader:
+        async def create() -> lazy.reader.Reader:
             return self._client.read(
                 topic,
                 from_=from_,
@@ -330,7 +352,7 @@ class Client:
                 wait_for_topic=wait_for_topic,
             )
 
-        return Reader(self._loop, self._loop.call(create()))
+        return lazy.sync_reader.Reader(self._loop, self._loop.call(create()))
 
     def subscription(
         self,
@@ -340,8 +362,8 @@ class Client:
         prefetch: int = bounds.PREFETCH,
         worker_name: str | None = None,
         outage_timeout_s: Seconds | None = None,
-        **options: Unpack[SubscriptionOptions],
-    ) -> Subscription:
+        **options: Unpack[lazy.subscriptions.SubscriptionOptions],
+    ) -> lazy.sync_subscription.Subscription:
         """Create a consumer for a subscription (a work queue).
 
         Args:
@@ -360,7 +382,7 @@ class Client:
             InvalidRequest: ``prefetch`` is out of range, or options are given without ``topics``.
         """
 
-        async def create() -> AsyncSubscription:
+        async def create() -> lazy.subscription.Subscription:
             return self._client.subscription(
                 name,
                 topics=topics,
@@ -370,14 +392,14 @@ class Client:
                 **options,
             )
 
-        return Subscription(self._loop, self._loop.call(create()))
+        return lazy.sync_subscription.Subscription(self._loop, self._loop.call(create()))
 
     def worker(
         self,
         name: str | Sequence[str],
-        handler: Handler,
+        handler: lazy.worker.Handler,
         *,
-        topics: WorkerTopics | None = None,
+        topics: lazy.worker.WorkerTopics | None = None,
         concurrency: int = 1,
         max_prefetch: int = bounds.WORKER_PREFETCH_MAX,
         timeout_s: Seconds | None = None,
@@ -385,11 +407,11 @@ class Client:
         update: bool = False,
         worker_name: str | None = None,
         outage_timeout_s: Seconds | None = None,
-        on_final_failure: FailureHook | None = None,
+        on_final_failure: lazy.final_failure.FailureHook | None = None,
         keep_traceback: bool = False,
         store_results: bool = False,
-        **options: Unpack[SubscriptionOptions],
-    ) -> BlockingWorker:
+        **options: Unpack[lazy.subscriptions.SubscriptionOptions],
+    ) -> lazy.worker.BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.
 
         See ``sprawl.client.Client.worker`` for the arguments. Call ``run`` on the result.
@@ -410,27 +432,29 @@ class Client:
             store_results=store_results,
             **options,
         )
-        return BlockingWorker(worker)
+        return lazy.worker.BlockingWorker(worker)
 
-    def dead_letters(self, subscription: str) -> DeadLetters:
+    def dead_letters(self, subscription: str) -> lazy.sync_dead_letters.DeadLetters:
         """Return the API that lists, redrives and purges a subscription's dead letters."""
-        return DeadLetters(self._loop, self._client.dead_letters(subscription))
+        return lazy.sync_dead_letters.DeadLetters(
+            self._loop, self._client.dead_letters(subscription)
+        )
 
-    def job_batches(self) -> JobBatches:
+    def job_batches(self) -> lazy.sync_job_batches.JobBatches:
         """Return the API that follows and cancels job batches."""
-        return JobBatches(self._loop, self._client.job_batches())
+        return lazy.sync_job_batches.JobBatches(self._loop, self._client.job_batches())
 
-    def schedules(self) -> Schedules:
+    def schedules(self) -> lazy.sync_schedules.Schedules:
         """Return the schedule administration API."""
-        return Schedules(self._loop, self._client.schedules())
+        return lazy.sync_schedules.Schedules(self._loop, self._client.schedules())
 
-    def subscriptions(self) -> Subscriptions:
+    def subscriptions(self) -> lazy.sync_subscription.Subscriptions:
         """Return the subscription administration API."""
-        return Subscriptions(self._loop, self._client.subscriptions())
+        return lazy.sync_subscription.Subscriptions(self._loop, self._client.subscriptions())
 
-    def topics(self) -> Topics:
+    def topics(self) -> lazy.sync_topics.Topics:
         """Return the topic administration API."""
-        return Topics(self._loop, self._client.topics())
+        return lazy.sync_topics.Topics(self._loop, self._client.topics())
 
     def close(self) -> None:
         """Close the client with its producers, readers, subscriptions and connections.
@@ -464,88 +488,3 @@ class Client:
     delete = blocking(AsyncClient.delete)
     post = blocking(AsyncClient.post)
     put = blocking(AsyncClient.put)
-
-
-class Reader:
-    """A blocking iterator over a topic or pattern. See ``sprawl.client.Reader``."""
-
-    def __init__(self, loop: BackgroundLoop, reader: AsyncReader) -> None:
-        self._loop = loop
-        self._reader = reader
-
-    @property
-    def cursor(self) -> str:
-        """The position after the last message returned, or empty before the first page.
-
-        To resume on any node, pass ``from_=f"cursor:{cursor}"`` to ``Client.read``.
-        """
-        return self._reader.cursor
-
-    @property
-    def gaps_count(self) -> int:
-        """Number of gaps skipped."""
-        return self._reader.gaps_count
-
-    def __iter__(self) -> Iterator[Message]:
-        return self
-
-    def __next__(self) -> Message:
-        # Consume in the calling thread, so that an interrupt cannot drop a message in transit.
-        while (message := self._reader.taken()) is None:
-            if not self._loop.call(self._reader.fill()):
-                raise StopIteration
-        return message
-
-    def pages(self) -> Iterator[list[Message]]:
-        """Iterate a page at a time, which has less overhead per message.
-
-        Yields:
-            Non-empty lists of messages.
-        """
-        for first in self:
-            yield [first, *iter(self._reader.taken, None)]
-
-    def start(self) -> None:
-        """Resolve the starting position now, so that no later publish is missed.
-
-        Otherwise the first iteration does this.
-
-        Raises:
-            NotFound: The topic does not exist.
-            SprawlError: The first request failed.
-        """
-        self._loop.call(self._reader.start())
-
-    def close(self) -> None:
-        """Stop reading. Threads that are waiting for a message end their iteration."""
-        with suppress(Closed):
-            self._loop.call(self._reader.aclose())
-
-
-class Topics:
-    """Topic administration, returned by ``Client.topics``."""
-
-    def __init__(self, loop: BackgroundLoop, topics: AsyncTopics) -> None:
-        self._loop = loop
-        self._api = topics
-
-    def put(self, name: str, **config: Any) -> TopicDetails:
-        """Create a topic, or update the given settings of an existing one.
-
-        Args:
-            name: Topic name.
-            **config: Settings, as in ``sprawl.client.topics.Topics.put``.
-
-        Returns:
-            The topic's name, configuration and partitions.
-
-        Raises:
-            Conflict: A setting cannot be changed to the given value.
-        """
-        return self._loop.call(self._api.put(name, **config))
-
-    get = blocking(AsyncTopics.get)
-    list = blocking_iterator(AsyncTopics.list)
-    delete = blocking(AsyncTopics.delete)
-    purge = blocking(AsyncTopics.purge)
-    undelete = blocking(AsyncTopics.undelete)

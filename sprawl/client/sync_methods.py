@@ -5,6 +5,7 @@ in ``_loop``, and the asyncio object in ``_api``.
 """
 
 import inspect
+from annotationlib import Format, annotations_to_string
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from types import GenericAlias
 from typing import Any, Concatenate, get_args
@@ -19,7 +20,7 @@ def blocking[**P, T](
         result: T = self._loop.call(getattr(self._api, method.__name__)(*args, **kwargs))
         return result
 
-    _describe(call, method, inspect.signature(method).return_annotation)
+    _describe(call, method, lambda result: result)
     return call
 
 
@@ -32,18 +33,39 @@ def blocking_iterator[**P, T](
         items: Iterator[T] = self._loop.each(getattr(self._api, method.__name__)(*args, **kwargs))
         return items
 
-    item_types = get_args(inspect.signature(method).return_annotation)
-    _describe(iterate, method, GenericAlias(Iterator, item_types))
+    _describe(iterate, method, lambda items: GenericAlias(Iterator, get_args(items)))
     return iterate
 
 
-def _describe(derived: Any, original: Callable[..., object], return_type: object) -> None:
+class _Description:
+    """Computes a derived method's signature on request, because its annotations import modules."""
+
+    def __init__(
+        self, original: Callable[..., object], convert_result: Callable[[Any], object]
+    ) -> None:
+        self._original = original
+        self._convert_result = convert_result
+
+    @property
+    def __signature__(self) -> inspect.Signature:
+        found = inspect.signature(self._original)
+        return found.replace(return_annotation=self._convert_result(found.return_annotation))
+
+    def annotate(self, annotation_format: Format, /) -> dict[str, Any]:
+        """Return the annotations, as an ``__annotate__`` function does."""
+        found = {**self._original.__annotations__, "return": self.__signature__.return_annotation}
+        return annotations_to_string(found) if annotation_format == Format.STRING else found
+
+
+def _describe(
+    derived: Any, original: Callable[..., object], convert_result: Callable[[Any], object]
+) -> None:
     """Give a derived method the name, docstring and parameters of the original.
 
-    ``functools.wraps`` would also set ``__wrapped__``. Tools that follow it, such as ``Mock(spec=...)``,
-    would then treat the method as a coroutine function.
+    ``functools.wraps`` would set ``__wrapped__`` to the original. Tools that follow it, such as
+    ``Mock(spec=...)``, would then treat the method as a coroutine function.
     """
     derived.__name__, derived.__qualname__ = original.__name__, original.__qualname__
     derived.__doc__ = original.__doc__
-    derived.__annotations__ = {**original.__annotations__, "return": return_type}
-    derived.__signature__ = inspect.signature(original).replace(return_annotation=return_type)
+    derived.__wrapped__ = description = _Description(original, convert_result)
+    derived.__annotate__ = description.annotate

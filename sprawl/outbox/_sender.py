@@ -7,14 +7,15 @@ from urllib.parse import quote
 
 from msgspec import Struct, structs
 
+from sprawl.client.backend import encode_batch
 from sprawl.client.caller import Caller
-from sprawl.client.codec import encode_batch, headers_of
+from sprawl.client.codec import headers_of
 from sprawl.client.delay import with_delay
 from sprawl.client.http import Request
 from sprawl.client.job_batches import JobBatches, send_submission
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
-from sprawl.client.partition_sender import placed_of
 from sprawl.client.partitions import Partitions
+from sprawl.client.placed import placed_of
 from sprawl.client.publish import option_headers
 from sprawl.client.reader import Reader
 from sprawl.client.replacement import replacement_headers

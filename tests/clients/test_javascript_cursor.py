@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from sprawl.client.codec import cursor_encode, topic_id_text
+from sprawl.client.backend import cursor_encode, topic_id_text
 from sprawl.client.sync import Client, Outgoing
 from sprawl.testing import Node
 from tests.clients.drivers import JAVASCRIPT

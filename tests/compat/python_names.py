@@ -7,6 +7,7 @@ import inspect
 import re
 import sys
 from annotationlib import Format, get_annotations
+from functools import reduce
 from importlib import import_module
 from typing import Unpack, get_args, get_origin, is_typeddict
 
@@ -112,7 +113,9 @@ def _annotated_classes(value):
     for text in get_annotations(value, format=Format.STRING).values():
         for name in re.findall(r"[\w.]+", text):
             module, _, attribute = name.rpartition(".")
-            found = getattr(sys.modules.get(module), attribute, None) or scope.get(name)
+            first, *rest = name.split(".")
+            in_scope = reduce(lambda owner, one: getattr(owner, one, None), rest, scope.get(first))
+            found = getattr(sys.modules.get(module), attribute, None) or in_scope
             if inspect.isclass(found) and found.__module__.startswith("sprawl.client"):
                 yield found
 

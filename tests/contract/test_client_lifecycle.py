@@ -139,17 +139,34 @@ def test_background_thread_does_not_run_after_the_interpreter_has_ended(program,
     assert program.stored() == ["at exit"]
 
 
-def test_background_thread_imports_nothing(program):
-    """A child forked during such an import would deadlock on the module's lock."""
+def test_a_fork_waits_for_an_import_in_the_background_thread(program):
+    """The child would otherwise deadlock on the module's lock."""
     assert not program.run("""
-        before = set(sys.modules)
+        import importlib.machinery, signal, threading
+        is_importing, is_forking = threading.Event(), threading.Event()
+        class SlowFinder:
+            def find_spec(self, name, *_):
+                if name == "sprawl.client.dispatcher":  # The producer's module imports it.
+                    spec = importlib.machinery.PathFinder.find_spec(name, *_)
+                    execute = spec.loader.exec_module
+                    spec.loader.exec_module = lambda module: (
+                        is_importing.set(), is_forking.wait(), execute(module)
+                    )
+                    return spec
+        sys.meta_path.insert(0, SlowFinder())
+        os.register_at_fork(before=is_forking.set)
         client = sync.Client(URL)
-        with client.subscription(T, topics=[T]) as jobs:
-            client.publish_batch(T, ["x"])
-            next(jobs).ack()
-            next(client.read(T))
-        assert set(sys.modules) == before, set(sys.modules) - before
+        thread = threading.Thread(target=client.publish_batch, args=(T, ["parent"]))
+        thread.start()
+        assert is_importing.wait(60)
+        if not os.fork():
+            signal.alarm(60)
+            client.publish_batch(T, ["child"])
+            os._exit(0)
+        assert os.wait()[1] == 0
+        thread.join()
     """)
+    assert program.stored() == ["child", "parent"]
 
 
 def test_gunicorn_preload(program):

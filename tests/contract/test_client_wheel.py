@@ -167,8 +167,6 @@ def test_client_imports_only_what_its_wheel_provides():
                 names = {re.match(r"(sprawl\.)?\w+", prefix + a.name)[0] for a in statement.names}
                 others |= {f"{path.stem}: {name}" for name in names - allowed}
     assert others == {
-        "backend: sprawl._native",
-        "backend: sprawl._hot",
         "background: uvloop",
         "_gevent: gevent",  # Imported only after gevent has patched the process.
         "_record: pydantic_core",  # Only Pydantic calls the method that imports it.

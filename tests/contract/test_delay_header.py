@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl.client import Outgoing
-from sprawl.client.codec import decode_batches, encode_batch
+from sprawl.client.backend import decode_batches, encode_batch
 from sprawl.client.pure import record_batch
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest

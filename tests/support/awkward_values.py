@@ -1,6 +1,6 @@
 """Ids, keys and timestamps that are valid but need escaping or clamping somewhere."""
 
-from sprawl.client.codec import encode_batch
+from sprawl.client.backend import encode_batch
 from tests.support.kafka.deployment import eventually
 from tests.support.kafka.wire import Wire
 

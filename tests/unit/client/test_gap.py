@@ -2,7 +2,7 @@
 
 import pytest
 
-from sprawl.client.codec import cursor_encode, topic_id_text
+from sprawl.client.backend import cursor_encode, topic_id_text
 from sprawl.client.gap import gaps_of, parted, places_of
 from sprawl.client.message import Gap, Message
 

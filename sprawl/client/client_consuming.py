@@ -1,0 +1,177 @@
+"""The methods of the asyncio client that create readers, consumers and workers."""
+
+from collections.abc import Mapping, Sequence
+from typing import Unpack
+
+from sprawl.client import bounds, lazy
+from sprawl.client._values import TextLike
+from sprawl.client.client_base import ClientBase
+from sprawl.client.durations import Seconds, to_seconds
+
+
+class ConsumingMethods(ClientBase):
+    """Reads topics and consumes subscriptions."""
+
+    def read(
+        self,
+        topic: str,
+        *,
+        from_: str = "earliest",
+        partition: int | None = None,
+        follow: bool = True,
+        limit: int | None = None,
+        key: bytes | TextLike | None = None,
+        headers: Mapping[str, TextLike] | None = None,
+        on_gap: lazy.reader.OnGap = "raise",
+        wait_for_topic: bool = False,
+    ) -> lazy.reader.Reader:
+        """Create a reader for a topic or pattern.
+
+        Args:
+            topic: Topic name, or a pattern such as ``orders.*`` or ``orders.>``.
+            from_: ``earliest``, ``latest``, ``offset:N``, ``time:RFC3339``, ``-10m`` or
+                ``cursor:C``.
+            partition: Read only this partition.
+            follow: Wait for new messages instead of stopping at the current end.
+            limit: Stop after this many messages.
+            key: Return only messages with this key.
+            headers: Return only messages with all of these headers.
+            on_gap: Whether to ``raise`` or ``skip`` when messages have expired, were lost, or were
+                deleted with their topic.
+            wait_for_topic: Treat a topic that does not exist yet as empty, instead of raising
+                ``NotFound``.
+
+        Returns:
+            An iterator over the messages. It sends no request until it is used.
+        """
+        return lazy.reader.Reader(
+            self._caller,
+            self._partitions,
+            topic,
+            from_=from_,
+            partition=partition,
+            follow=follow,
+            limit=limit,
+            key=key,
+            headers=headers,
+            on_gap=on_gap,
+            wait_for_topic=wait_for_topic,
+            encryption=self._encryption,
+        )
+
+    def subscription(
+        self,
+        name: str,
+        *,
+        topics: Sequence[str] | None = None,
+        prefetch: int = bounds.PREFETCH,
+        worker_name: str | None = None,
+        outage_timeout_s: Seconds | None = None,
+        **options: Unpack[lazy.subscriptions.SubscriptionOptions],
+    ) -> lazy.subscription.Subscription:
+        """Create a consumer for a subscription (a work queue).
+
+        Args:
+            name: Subscription name.
+            topics: Topics or patterns with which to create the subscription. If omitted, the
+                subscription must exist.
+            prefetch: Messages per pull. One further pull runs ahead. 0 pulls one message on demand.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
+            outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
+            **options: Settings for a new subscription. See ``SubscriptionOptions``.
+
+        Returns:
+            A consumer, to be opened as a context manager and then iterated.
+
+        Raises:
+            InvalidRequest: ``prefetch`` is out of range, or options are given without ``topics``.
+        """
+        return lazy.subscription.Subscription(
+            self._caller,
+            name,
+            topics=topics,
+            prefetch=prefetch,
+            worker_name=worker_name,
+            outage_retry=lazy.outage_log.retry_during_outage(
+                self._caller.retry, name, to_seconds(outage_timeout_s)
+            ),
+            options=options,
+            encryption=self._encryption,
+        )
+
+    def worker(
+        self,
+        name: str | Sequence[str],
+        handler: lazy.worker.Handler,
+        *,
+        topics: lazy.worker.WorkerTopics | None = None,
+        concurrency: int = 1,
+        max_prefetch: int = bounds.WORKER_PREFETCH_MAX,
+        timeout_s: Seconds | None = None,
+        drain_timeout_s: Seconds = bounds.WORKER_DRAIN_S,
+        update: bool = False,
+        worker_name: str | None = None,
+        outage_timeout_s: Seconds | None = None,
+        on_final_failure: lazy.final_failure.FailureHook | None = None,
+        keep_traceback: bool = False,
+        store_results: bool = False,
+        **options: Unpack[lazy.subscriptions.SubscriptionOptions],
+    ) -> lazy.worker.Worker:
+        """Create a worker that calls ``handler`` for each message of a subscription.
+
+        A message is acknowledged when the handler returns, and retried on the subscription's
+        ``retry`` schedule when it raises. Its lease is extended in the meantime.
+
+        Args:
+            name: Subscription name, or several in order of priority, highest first.
+            handler: A coroutine function, or a plain function, which runs in a thread.
+            topics: Topics or patterns with which to create the subscription if it does not exist.
+                For several subscriptions, a mapping from their names to such lists.
+            concurrency: Maximum number of messages that are handled at once.
+            max_prefetch: Maximum number of further messages to lease from each subscription. The
+                worker prefetches only what it expects to start within three round trips.
+            timeout_s: Time after which a running handler fails its attempt. One that keeps running
+                can overlap the next attempt, but can no longer settle its message.
+            drain_timeout_s: Time that running handlers get to finish when the worker stops.
+            update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
+                Otherwise the worker logs the difference and uses the stored settings.
+            worker_name: Name in the subscription's list of workers. The default is ``host:pid``.
+            outage_timeout_s: Time to retry an unreachable cluster. None waits indefinitely.
+            on_final_failure: Called with the message and the exception when an attempt makes the
+                message a dead letter. A coroutine function, or a plain one, which runs in a thread.
+            keep_traceback: Append the innermost frames of that exception to the dead letter's reason.
+            store_results: Keep what the handler returns, up to 1 MiB, in the subscription's history.
+            **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``, and
+                ``history`` to true.
+
+        Returns:
+            A worker. Call its ``run`` method.
+
+        Raises:
+            TypeError: ``handler`` is not a function, or an option is unknown.
+            InvalidRequest: An option is invalid, or options are given without ``topics``.
+        """
+        return lazy.worker.Worker(
+            [
+                self.subscription(one, worker_name=worker_name, outage_timeout_s=outage_timeout_s)
+                for one in ([name] if isinstance(name, str) else name)
+            ],
+            lazy.subscriptions.Subscriptions(self._caller),
+            handler,
+            topics=topics,
+            concurrency=concurrency,
+            max_prefetch=max_prefetch,
+            drain_timeout_s=to_seconds(drain_timeout_s),
+            options=options,
+            update=update,
+            runner=lazy.job_runner.JobRunner(
+                self._replies, self._tracing, to_seconds(timeout_s), stores_results=store_results
+            ),
+            final_failures=lazy.final_failure.FinalFailures(
+                lazy.subscriptions.Subscriptions(self._caller),
+                on_final_failure,
+                keeps_traceback=keep_traceback,
+            )
+            if on_final_failure is not None or keep_traceback
+            else None,
+        )
