@@ -550,8 +550,6 @@ TRANSACTIONS_LISTED_MAX: Final = 1_000
 TRANSACTION_BLOCKING_S_MAX: Final = 5
 # Time for which a backup may delay a transaction's commit; after that, the backup starts over.
 BACKUP_COMMIT_DELAY_S_MAX: Final = 5
-# Request paths whose handler is cached.
-KNOWN_PATHS_MAX: Final = 4_096
 # Leased messages that are listed per worker.
 WORKER_MESSAGES_LISTED_MAX: Final = 20
 # How long a worker without a connection or a lease stays listed.

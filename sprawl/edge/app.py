@@ -1,26 +1,24 @@
-"""The ASGI application that routes requests according to the endpoint table.
+"""Route the requests that Python handles according to the endpoint table.
 
-It responds with 404 and 405, applies the origin and access checks before calling a handler, and
-formats errors for the route's API. HEAD works wherever GET does. Legacy routes accept a trailing
-slash.
+The application responds with 404 and 405, applies the origin and access checks before calling a
+handler, and formats errors for the route's API. HEAD works wherever GET does. Legacy routes accept a
+trailing slash. Every request takes this one path, so it creates as few objects as it can.
 """
 
+import asyncio
 import logging
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from functools import cache
 from typing import Final
 
 import orjson
-from starlette.datastructures import Headers
-from starlette.requests import Request
+from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
-from starlette.routing import Route, Router
-from starlette.types import Receive, Scope, Send
 
-from sprawl._hot.interfaces import Guard
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.operation_table.permissions import authorize
+from sprawl.edge.access.cors import preflight_response
 from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
 from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.console import console_response, health_port_response
@@ -39,7 +37,8 @@ from sprawl.edge.request.ignored_input import (
 from sprawl.edge.request.paths import decode_parameters, normalize_path, reject_escaped_literals
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.request.query import flag
-from sprawl.edge.transport.asgi import BODY, GUARD, TABLE_EPOCH
+from sprawl.edge.request.routes import Methods, Routes
+from sprawl.edge.transport.exchange import Exchange
 from sprawl.errors import (
     Conflict,
     InternalError,
@@ -50,11 +49,11 @@ from sprawl.errors import (
     TooLarge,
     Unavailable,
 )
-from sprawl.limits import KNOWN_PATHS_MAX
 from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
-_CACHED_PATH_LENGTH_MAX: Final = 256
+_NO_QUERY: Final = QueryParams()
+_JOB_PATHS: Final = ("/v1/messages/", "/v1/job-batches/")
 _EMPTY_JSON_REGEX: Final = re.compile(rb"\s*+(?:\{\s*+\}|null)?\s*+")
 _JSON_TYPES: Final = ("application/json",)
 
@@ -75,54 +74,32 @@ class Application:
     """Routes each request to its handler and converts errors to responses."""
 
     def __init__(self, context: Context, endpoints: Iterable[Endpoint]) -> None:
-        self._context = context
-        self._request_ids = request_ids(context.broker.view.node_id)
-        by_path: dict[str, dict[str, Endpoint]] = {}
-        for endpoint in endpoints:
-            methods = by_path.setdefault(endpoint.path, {})
-            assert endpoint.method not in methods, f"{endpoint.method} {endpoint.path} twice"
-            methods[endpoint.method] = endpoint
-        routes = [
-            Route(path, _PathEndpoint(self, methods))
-            for path, methods in _most_specific_first(by_path)
-        ]
-        self._router = Router(routes, redirect_slashes=False, default=self._handle_unmatched_path)
-        # Routes by exact path. This avoids the router's linear search over templates.
-        self._route_cache: dict[str, tuple[_PathEndpoint, dict[str, str]]] = {}
+        self._context: Final = context
+        self._view: Final = context.broker.view
+        self._request_ids: Final = request_ids(self._view.node_id)
+        self._routes: Final = Routes(endpoints)
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Handle one request (ASGI 3.0)."""
-        path = normalize_path(scope["raw_path"])
+    async def respond(self, exchange: Exchange) -> Response:
+        """Call the handler of a request, and return its response or an error response."""
+        path = normalize_path(exchange.path)
         if path.endswith("/") and len(path) > 1 and not path.startswith("/v1"):
             path = path.rstrip("/") or "/"
-        scope["path"] = path
-        known = self._route_cache.get(path)
-        if known is None:
-            await self._router(scope, receive, send)
-            return
-        endpoint, scope["path_params"] = known
-        await endpoint(scope, receive, send)
-
-    def __contains__(self, path: str) -> bool:
-        return path in self._route_cache
-
-    def remember(self, path: str, endpoint: _PathEndpoint, values: dict[str, str]) -> None:
-        """Cache a short path's endpoint and path parameter ``values``. A full cache is cleared."""
-        if len(path) <= _CACHED_PATH_LENGTH_MAX:
-            if len(self._route_cache) >= KNOWN_PATHS_MAX:
-                self._route_cache.clear()
-            self._route_cache[path] = endpoint, values
-
-    async def respond(self, methods: dict[str, Endpoint], request: Request) -> Response:
-        """Call the handler for the request's method and return its response or error response."""
-        request_id = next(self._request_ids)
-        first = next(iter(methods.values()))
-        error_format: ErrorFormat = first.error_format
+        if exchange.method == "OPTIONS" and (
+            preflight := preflight_response(exchange, self._context.cors_origins)
+        ):
+            return preflight
+        if (route := self._routes.match(path)) is None:
+            return await self._respond_without_route(exchange, path)
+        methods, parameters = route
+        request_id, table_epoch = next(self._request_ids), self._view.cluster.table_epoch
+        # Until the method is known, any endpoint of the path provides the error format.
+        endpoint, allow = next(iter(methods.values())), None
         try:
-            reject_escaped_literals(request.scope["raw_path"], first.path)
-            endpoint = _endpoint_for(methods, request.method)
-            error_format = endpoint.error_format
-            call = await _authorize_and_read_call(endpoint, request, self._context, request_id)
+            reject_escaped_literals(exchange.path, endpoint.path)
+            endpoint = _endpoint_for(methods, exchange.method)
+            if self._must_yield(endpoint):
+                await asyncio.sleep(0)
+            call = self._authorize_and_read_call(endpoint, exchange, path, parameters, request_id)
             if is_audited(endpoint):
                 return _with_warnings(await run_audited(endpoint, call), endpoint, call)
             assert endpoint.handler is not None
@@ -131,88 +108,99 @@ class Application:
                 response = await response
             return _with_warnings(response, endpoint, call)
         except _MethodNotAllowed as rejected:
-            error: SprawlError = _login_error(request) or rejected.error
-            return self._reject(error, error_format, request, request_id, allow=rejected.allow)
+            error, allow = _login_error(exchange) or rejected.error, rejected.allow
         except SprawlError as raised:
-            error = await self._confirm_error(raised, request.scope)
-            return self._reject(error, error_format, request, request_id)
+            error = await self._confirm_error(raised, path, table_epoch)
         except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
-            _log.exception(
-                "request failed",
-                extra={"path": request.url.path, "request_id": request_id},
-            )
-            internal = InternalError("internal error; see the node's log for details")
-            return self._reject(internal, error_format, request, request_id)
+            _log.exception("request failed", extra={"path": path, "request_id": request_id})
+            error = InternalError("internal error; see the node's log for details")
+        try:
+            return _reject(error, endpoint.error_format, exchange, path, request_id, allow=allow)
+        finally:
+            # The traceback refers to this frame, and the cycle would keep the body in memory.
+            del error
 
-    async def _confirm_error(self, error: SprawlError, scope: Scope) -> SprawlError:
+    def _must_yield(self, endpoint: Endpoint) -> bool:
+        """Return whether a handler must wait for the next iteration of the event loop.
+
+        A read must see the publishes that were pipelined before it, which the end of the tick seals.
+        A pipelined request starts inside the callback that sent the previous response, where a change
+        could delete the topic or the subscription that the callback is using.
+        """
+        if endpoint.method in SAFE_METHODS:
+            return self._context.broker.engine.is_dirty()
+        return not (endpoint.is_routine or endpoint.path.startswith(_JOB_PATHS))
+
+    def _authorize_and_read_call(
+        self,
+        endpoint: Endpoint,
+        exchange: Exchange,
+        path: str,
+        parameters: dict[str, str],
+        request_id: str,
+    ) -> Call:
+        context, connection = self._context, exchange.connection
+        peer, headers = connection.peer[0], Headers(raw=exchange.headers)
+        if "%" in path:
+            parameters = decode_parameters(parameters)
+        if is_unsafe := exchange.method not in SAFE_METHODS:
+            check_origin(headers, context.cors_origins)
+        if (guard := connection.guard) is not None:
+            if guard.error is not None and endpoint.permission != "public":
+                raise guard.error
+            delivery, parts = context.broker.delivery, endpoint.permission_parts
+            authorize(guard.principal, endpoint.permission, parameters, delivery, parts)
+        elif endpoint.guard == "local":
+            check_local(peer, headers)
+        body = exchange.take_body()
+        if len(body) > endpoint.body_bytes_max:
+            raise TooLarge(f"body of {len(body)} bytes exceeds {endpoint.body_bytes_max}")
+        query = QueryParams(exchange.query) if exchange.query else _NO_QUERY
+        if endpoint.error_format == "problem" and endpoint.implementation == "python":
+            if exchange.query:
+                _reject_unknown_parameters(endpoint, query)
+            if body:
+                _reject_unexpected_body(endpoint, headers, body)
+        elif is_unsafe and flag(query, "dry_run"):
+            # The legacy API ignores unknown parameters, so it would apply the change.
+            raise InvalidRequest("the legacy API has no dry_run; use /v1", code="invalid_parameter")
+        return Call(
+            context=context,
+            method=exchange.method,
+            url_path=path,
+            path=parameters,
+            query=query,
+            raw_query=exchange.query,
+            headers=headers,
+            body=body,
+            peer=peer,
+            guard=guard,
+            request_id=request_id,
+            response_body=exchange,
+        )
+
+    async def _confirm_error(self, error: SprawlError, path: str, table_epoch: int) -> SprawlError:
         """Return ``error``, or a retryable one if it may result from a deposed leader's state."""
         # Redrives use generic error codes, which other routes use for a node's local state.
-        is_of_subscription = scope["path"].startswith("/v1/subscriptions/")
         if depends_on_replicated_state(error) or (
-            is_of_subscription and isinstance(error, NotFound | Conflict)
+            path.startswith("/v1/subscriptions/") and isinstance(error, NotFound | Conflict)
         ):
-            broker = self._context.broker
-            epoch = scope.get("extensions", {}).get(TABLE_EPOCH, broker.view.cluster.table_epoch)
             try:
-                await confirm_slot_table(broker.view, broker.peers, epoch)
+                await confirm_slot_table(self._view, self._context.broker.peers, table_epoch)
             except Unavailable as stale:
                 return stale
         return error
 
-    async def _handle_unmatched_path(self, scope: Scope, receive: Receive, send: Send) -> None:
-        request = Request(scope, receive)
+    async def _respond_without_route(self, exchange: Exchange, path: str) -> Response:
         if self._context.is_health_port:
-            static = health_port_response(request, self._context.broker.view.http_port)
+            static = health_port_response(exchange, path, self._view.http_port)
         else:
-            static = await console_response(request)
+            static = await console_response(exchange)
         if static:
-            await static(scope, receive, send)
-            return
-        path: str = scope["path"]
+            return static
         error_format: ErrorFormat = "problem" if path.startswith("/v1") else "legacy"
-        error = _login_error(request) or NotFound(f"no endpoint matches {path[:256]!r}")
-        response = self._reject(error, error_format, request, next(self._request_ids))
-        await response(scope, receive, send)
-
-    def _reject(
-        self,
-        error: SprawlError,
-        error_format: ErrorFormat,
-        request: Request,
-        request_id: str,
-        allow: str | None = None,
-    ) -> Response:
-        if isinstance(error, NotAllowed) or error is _login_error(request):
-            guard = _connection_guard(request)
-            record_denial(
-                user=None if guard is None else guard.principal.name,
-                address=request.client.host if request.client else "",
-                method=request.method,
-                path=request.scope["path"],
-                status=error.status,
-                reason=error.detail,
-            )
-        path = request.scope["raw_path"].decode("latin-1")[:1024]
-        if error.retryable and event_source.follows_output(path, request.headers.raw):
-            return event_source.empty_stream()
-        return error_response(
-            error, error_format, instance=path, request_id=request_id, allow=allow
-        )
-
-
-class _PathEndpoint:
-    """The ASGI application of one path."""
-
-    def __init__(self, application: Application, methods: dict[str, Endpoint]) -> None:
-        self._application = application
-        self._methods = methods
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        request = Request(scope, receive)
-        if scope["path"] not in self._application:
-            self._application.remember(scope["path"], self, scope["path_params"])
-        response = await self._application.respond(self._methods, request)
-        await response(scope, receive, send)
+        error = _login_error(exchange) or NotFound(f"no endpoint matches {path[:256]!r}")
+        return _reject(error, error_format, exchange, path, next(self._request_ids))
 
 
 class _MethodNotAllowed(Exception):
@@ -222,7 +210,7 @@ class _MethodNotAllowed(Exception):
         self.allow = allow
 
 
-def _endpoint_for(methods: dict[str, Endpoint], method: str) -> Endpoint:
+def _endpoint_for(methods: Methods, method: str) -> Endpoint:
     wanted = "GET" if method == "HEAD" and "HEAD" not in methods else method
     endpoint = methods.get(wanted)
     if endpoint is not None and endpoint.handler is not None:
@@ -233,52 +221,35 @@ def _endpoint_for(methods: dict[str, Endpoint], method: str) -> Endpoint:
     raise _MethodNotAllowed(InvalidRequest(detail, code="method_not_allowed"), allow)
 
 
-def _connection_guard(request: Request) -> Guard | None:
-    guard: Guard | None = request.scope.get("extensions", {}).get(GUARD)
-    return guard
-
-
-def _login_error(request: Request) -> SprawlError | None:
-    guard = _connection_guard(request)
+def _login_error(exchange: Exchange) -> SprawlError | None:
+    guard = exchange.connection.guard
     return None if guard is None else guard.error
 
 
-async def _authorize_and_read_call(
-    endpoint: Endpoint, request: Request, context: Context, request_id: str
-) -> Call:
-    peer = request.client.host if request.client is not None else ""
-    parameters = decode_parameters(request.path_params)
-    if request.method not in SAFE_METHODS:
-        check_origin(request.headers, context.cors_origins)
-    if (guard := _connection_guard(request)) is not None:
-        if guard.error is not None and endpoint.permission != "public":
-            raise guard.error
-        parts = endpoint.permission_parts
-        authorize(guard.principal, endpoint.permission, parameters, context.broker.delivery, parts)
-    elif endpoint.guard == "local":
-        check_local(peer, request.headers)
-    # The server passes the whole body in one message. ``request.body()`` would keep a reference.
-    body: bytes = (await request.receive())["body"]
-    if len(body) > endpoint.body_bytes_max:
-        raise TooLarge(f"body of {len(body)} bytes exceeds {endpoint.body_bytes_max}")
-    if endpoint.error_format == "problem" and endpoint.implementation == "python":
-        _reject_unexpected_input(endpoint, request, body)
-    elif request.method not in SAFE_METHODS and flag(request.query_params, "dry_run"):
-        # The legacy API ignores unknown parameters, so it would apply the change.
-        raise InvalidRequest("the legacy API has no dry_run; use /v1", code="invalid_parameter")
-    return Call(
-        context=context,
-        method=request.method,
-        url_path=request.scope["path"],
-        path=parameters,
-        query=request.query_params,
-        raw_query=request.scope["query_string"],
-        headers=request.headers,
-        body=body,
-        peer=peer,
-        guard=guard,
-        request_id=request_id,
-        response_body=request.scope.get("extensions", {}).get(BODY),
+def _reject(
+    error: SprawlError,
+    error_format: ErrorFormat,
+    exchange: Exchange,
+    path: str,
+    request_id: str,
+    *,
+    allow: str | None = None,
+) -> Response:
+    if isinstance(error, NotAllowed) or error is _login_error(exchange):
+        guard = exchange.connection.guard
+        record_denial(
+            user=None if guard is None else guard.principal.name,
+            address=exchange.connection.peer[0],
+            method=exchange.method,
+            path=path,
+            status=error.status,
+            reason=error.detail,
+        )
+    instance = exchange.path[:1024]
+    if error.retryable and event_source.follows_output(instance, exchange.headers):
+        return event_source.empty_stream()
+    return error_response(
+        error, error_format, instance=instance, request_id=request_id, allow=allow
     )
 
 
@@ -295,36 +266,28 @@ def _with_warnings(response: Response, endpoint: Endpoint, call: Call) -> Respon
     return response
 
 
-def _reject_unexpected_input(endpoint: Endpoint, request: Request, body: bytes) -> None:
+def _reject_unknown_parameters(endpoint: Endpoint, query: QueryParams) -> None:
     known = {p.name for p in endpoint.parameters if p.where == "query"}
     is_open = endpoint.name == "check_read"  # header.<name>= filters are open-ended
-    for name in request.query_params:
+    for name in query:
         if name not in known and not (is_open and name.startswith("header.")):
             allowed = ", ".join(sorted(known)) or "none"
             raise InvalidRequest(
                 f"unknown parameter {name[:64]!r}; allowed parameters: {allowed}",
                 code="invalid_parameter",
             )
+
+
+def _reject_unexpected_body(endpoint: Endpoint, headers: Headers, body: bytes) -> None:
+    if endpoint.request is not None:
+        given = headers.get("content-type", "application/json")
+        if given.partition(";")[0].strip().lower() not in _JSON_TYPES:
+            raise InvalidRequest(
+                f"content type {given[:128]!r} must be application/json (curl: --json)",
+                code="unsupported_media_type",
+            )
     # Many HTTP libraries send an empty object or null with every POST.
-    if body and endpoint.request is None and not _EMPTY_JSON_REGEX.fullmatch(body):
+    elif not _EMPTY_JSON_REGEX.fullmatch(body):
         raise InvalidRequest(
             f"{endpoint.method} on this path does not accept a body", code="bad_request"
         )
-    if body and endpoint.request is not None:
-        _check_json_type(request.headers)
-
-
-def _check_json_type(headers: Headers) -> None:
-    given = headers.get("content-type", "application/json")
-    if given.partition(";")[0].strip().lower() not in _JSON_TYPES:
-        raise InvalidRequest(
-            f"content type {given[:128]!r} must be application/json (curl: --json)",
-            code="unsupported_media_type",
-        )
-
-
-def _most_specific_first(
-    by_path: dict[str, dict[str, Endpoint]],
-) -> Iterator[tuple[str, dict[str, Endpoint]]]:
-    """Order ``{name}:verb`` templates first, so that ``{name}`` does not capture the verb."""
-    return iter(sorted(by_path.items(), key=lambda item: "}:" not in item[0]))

@@ -7,11 +7,12 @@ in the endpoint table. Redirects are relative, to keep a proxy's path prefix.
 import asyncio
 from typing import Final
 
-from starlette.requests import Request
+from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 
 from sprawl.console.assets import load_assets
 from sprawl.edge.request.accept import best
+from sprawl.edge.transport.exchange import Exchange
 
 _RESPONSE_HEADERS: Final = {
     "Content-Security-Policy": (
@@ -26,11 +27,11 @@ _RESPONSE_HEADERS: Final = {
 }
 
 
-async def console_response(request: Request) -> Response | None:
+async def console_response(request: Exchange) -> Response | None:
     """Return a console file or a redirect to the console, or None for any other request."""
     if request.method not in ("GET", "HEAD"):
         return None
-    path: str = request.scope["raw_path"].decode("latin-1")
+    path = request.path
     if path == "/console" or (path == "/" and _prefers_html(request)):
         return RedirectResponse("console/", 302, {"Vary": "Accept"})
     if not path.startswith("/console/"):
@@ -40,14 +41,14 @@ async def console_response(request: Request) -> Response | None:
     if asset is None:
         return None
     headers = {**_RESPONSE_HEADERS, "ETag": asset.etag}
-    if asset.etag in request.headers.get("if-none-match", ""):
+    if asset.etag in Headers(raw=request.headers).get("if-none-match", ""):
         return Response(status_code=304, headers=headers)
     return Response(asset.body, headers=headers, media_type=asset.media_type)
 
 
-def health_port_response(request: Request, http_port: int) -> Response | None:
+def health_port_response(request: Exchange, path: str, http_port: int) -> Response | None:
     """Tell a browser that has opened the health port where the console is, or return None."""
-    is_page = request.scope["path"] in ("/", "/console", "/console/")
+    is_page = path in ("/", "/console", "/console/")
     if request.method not in ("GET", "HEAD") or not (is_page and _prefers_html(request)):
         return None
     # A redirect could be wrong, because a container's ports are often mapped to others.
@@ -58,5 +59,6 @@ def health_port_response(request: Request, http_port: int) -> Response | None:
     return PlainTextResponse(text, 404, {"Vary": "Accept"})
 
 
-def _prefers_html(request: Request) -> bool:
-    return best(request.headers.get("accept", ""), ("application/json", "text/html")) == "text/html"
+def _prefers_html(request: Exchange) -> bool:
+    accept = Headers(raw=request.headers).get("accept", "")
+    return best(accept, ("application/json", "text/html")) == "text/html"

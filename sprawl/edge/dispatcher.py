@@ -1,18 +1,17 @@
 """Dispatch the requests that the native edge passes to Python.
 
-They go to a consumer queue, the fast path of transactions, jobs or replies, the ASGI application or a WebSocket. A
+They go to a consumer queue, the fast path of transactions or replies, the application or a WebSocket. A
 cross-origin or invalid WebSocket handshake gets an ordinary HTTP error response.
 """
 
 import asyncio
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
 import msgspec
-from starlette.responses import Response
 
 from sprawl._hot.consumers import HttpConsumers
 from sprawl._hot.interfaces import Connection, ParsedRequest
@@ -28,7 +27,6 @@ from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.access import permits
 from sprawl.edge.access.origin import check_origin
-from sprawl.edge.job_fast_path import JobFastPath
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.consumer_requests import identify_worker
 from sprawl.edge.request.ignored_input import (
@@ -44,7 +42,7 @@ from sprawl.edge.streams.direct_pull_path import DirectPullPath, forward_moved_p
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
-from sprawl.edge.transport.asgi import AsgiServer
+from sprawl.edge.transport.exchange import ExchangeRunner
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
@@ -67,10 +65,15 @@ class Dispatcher:
     """Dispatches one port's Python-handled requests and tracks its open WebSockets."""
 
     def __init__(
-        self, asgi: AsgiServer, context: Context, *, spawn: Spawn, loop: asyncio.AbstractEventLoop
+        self,
+        runner: ExchangeRunner,
+        context: Context,
+        *,
+        spawn: Spawn,
+        loop: asyncio.AbstractEventLoop,
     ) -> None:
         broker = context.broker
-        self._asgi = asgi
+        self._runner = runner
         self._cors_origins = context.cors_origins
         self._is_health_port = context.is_health_port
         self._connect_loopback = context.connect
@@ -113,7 +116,6 @@ class Dispatcher:
         self._direct_path = DirectPullPath(
             delivery, spawn=spawn, respond=self.consumers.respond, reject=reject
         )
-        self._job_fast_path = JobFastPath(context, reject=reject, request_ids=self._request_ids)
         self._transaction_fast_path = TransactionFastPath(
             broker.producers.atomic_publisher,
             reject=reject,
@@ -131,25 +133,21 @@ class Dispatcher:
             self.serve_sqs(protocol, request)
         elif request.has_remote_owner:
             self._direct_path.handle(protocol, request)
-        elif self._is_health_port or not (
-            self._transaction_fast_path.handle(protocol, request)
-            or self._job_fast_path.handle(protocol, request)
-        ):
+        elif self._is_health_port or not self._transaction_fast_path.handle(protocol, request):
             if self._watcher is not None:
                 self._watcher.note_activity()
-            self._asgi.request(protocol, request)
+            self._runner.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:
         """Cancel the request of a client that has disconnected."""
         self._direct_path.disconnected(protocol)
-        self._job_fast_path.disconnected(protocol)
         if not self._cancel_fast_request(protocol):
-            self._asgi.disconnected(protocol)
+            self._runner.disconnected(protocol)
 
     def ended(self, protocol: Connection) -> None:
         """Cancel the pending pull, if any, of a client that has half-closed its connection."""
         if not self._cancel_fast_request(protocol):
-            self._asgi.ended(protocol)
+            self._runner.ended(protocol)
 
     def _cancel_fast_request(self, protocol: Connection) -> bool:
         return self.consumers.disconnected(protocol) or self._replies.disconnected(protocol)
@@ -160,7 +158,7 @@ class Dispatcher:
         topic, subscription = _TOPIC_MESSAGES_PATH.fullmatch(path), _PULL_PATH.fullmatch(path)
         try:
             if self._is_health_port:
-                self._asgi.request(protocol, request)
+                self._runner.request(protocol, request)
             elif topic is not None:
                 self._open_websocket(
                     protocol, request, partial(self._new_topic_socket, unquote(topic[1]), protocol)
@@ -176,7 +174,7 @@ class Dispatcher:
                     protocol, request, partial(self._new_subscription_socket, name, protocol)
                 )
             else:
-                self._asgi.request(protocol, request)
+                self._runner.request(protocol, request)
         except SprawlError as error:
             if protocol.guard is not None and isinstance(error, NotAllowed):
                 protocol.guard.record_denial(request.method, path, error)
@@ -309,7 +307,7 @@ class Dispatcher:
         response = error_response(
             error, "problem", instance=path[:1024], request_id=next(self._request_ids)
         )
-        headers = [*_title_case_headers(response)]
+        headers = response.raw_headers
         if closes:
             headers.append((b"Connection", b"close"))
         if "sec_websocket_version" in error.members:
@@ -337,7 +335,3 @@ def _wants_binary(headers: dict[str, str]) -> bool:
     if chosen is not None:
         return chosen == "sprawl.binary"
     return _BINARY_TYPE in headers.get("accept", "")
-
-
-def _title_case_headers(response: Response) -> Iterator[tuple[bytes, bytes]]:
-    return ((name.title(), value) for name, value in response.raw_headers)

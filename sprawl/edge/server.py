@@ -23,7 +23,7 @@ from sprawl.client.http import Connection
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.access.authentication import ConnectionGuard, GuardFactory, OtherHostGuard
 from sprawl.edge.access.client_addresses import ClientAddresses
-from sprawl.edge.access.cors import CorsConnection, with_preflights
+from sprawl.edge.access.cors import CorsConnection
 from sprawl.edge.access.health_port import HealthPortGuards
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.dispatcher import Dispatcher, ServeSqs
@@ -31,7 +31,7 @@ from sprawl.edge.legacy.metrics import report_metrics
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.request.call import Context, ListenerStats
 from sprawl.edge.services import Services
-from sprawl.edge.transport.asgi import AsgiServer
+from sprawl.edge.transport.exchange import ExchangeRunner
 from sprawl.edge.transport.history_watch import HistoryWatches
 from sprawl.edge.transport.layer import Layer
 from sprawl.edge.transport.loopback import loopback_connector
@@ -273,16 +273,8 @@ class EdgeServer:
         )
         if not is_health_port:
             self._broker.operations.report_metrics = partial(report_metrics, context)
-        number = self._node_view.health_port if is_health_port else self._node_view.http_port
-        asgi = AsgiServer(
-            with_preflights(build_app(context), context.cors_origins),
-            spawn=self._spawn,
-            now_ns=self._node_view.now_ns,
-            host=self._node_view.address,
-            port=number or 0,
-            table_epoch=lambda: self._node_view.cluster.table_epoch,
-        )
-        dispatcher = Dispatcher(asgi, context, spawn=self._spawn, loop=self._loop)
+        runner = ExchangeRunner(build_app(context).respond, self._node_view.now_ns)
+        dispatcher = Dispatcher(runner, context, spawn=self._spawn, loop=self._loop)
         caps = self._health_connection_limits if is_health_port else self._connection_limits
         listener = self._new_listener(
             self._broker.engine, dispatcher, self._loop, caps=caps, is_hot=not is_health_port

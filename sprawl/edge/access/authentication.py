@@ -115,7 +115,7 @@ class GuardFactory:
         response = error_response(error, form, instance=path, request_id=next(self._request_ids))
         if request and error.retryable and event_source.follows_output(path, request.headers):
             response = event_source.empty_stream()
-        headers = [(name.title(), value) for name, value in response.raw_headers]
+        headers = response.raw_headers
         headers.append(
             (b"Connection", b"keep-alive" if request and request.keep_alive else b"close")
         )

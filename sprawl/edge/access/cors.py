@@ -9,11 +9,11 @@ from typing import Final
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
-from starlette.types import ASGIApp, Receive, Scope, Send
 
 from sprawl._native import CorsFilter
 from sprawl.edge.access.origin import is_allowed_origin
 from sprawl.edge.request.problems import error_response
+from sprawl.edge.transport.exchange import Exchange
 from sprawl.edge.transport.layer import Layer
 from sprawl.errors import error_for
 
@@ -25,25 +25,15 @@ _PREFLIGHT_HEADERS: Final = {
 }
 
 
-def with_preflights(app: ASGIApp, origins: Sequence[str]) -> ASGIApp:
-    """Respond to preflight requests, identically for all paths, and pass the rest to ``app``."""
-
-    async def respond(scope: Scope, receive: Receive, send: Send) -> None:
-        handler = app
-        if scope["method"] == "OPTIONS":
-            headers = Headers(scope=scope)
-            if "origin" in headers and "access-control-request-method" in headers:
-                handler = _preflight_response(headers["origin"], origins, scope["path"])
-        await handler(scope, receive, send)
-
-    return respond if origins else app
-
-
-def _preflight_response(origin: str, origins: Sequence[str], path: str) -> Response:
-    if is_allowed_origin(origin, origins):
+def preflight_response(request: Exchange, origins: Sequence[str]) -> Response | None:
+    """Respond to an OPTIONS request if it is a preflight, identically for all paths."""
+    headers = Headers(raw=request.headers)
+    if not (origins and "origin" in headers and "access-control-request-method" in headers):
+        return None
+    if is_allowed_origin(origin := headers["origin"], origins):
         return Response(status_code=204, headers=_PREFLIGHT_HEADERS)
     error = error_for("foreign_origin", f"origin {origin[:256]!r} is not listed in -corsOrigins")
-    return error_response(error, "problem", instance=path[:1024], request_id="")
+    return error_response(error, "problem", instance=request.path[:1024], request_id="")
 
 
 class CorsConnection(Layer):

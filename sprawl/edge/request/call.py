@@ -125,7 +125,7 @@ class Call(Struct, kw_only=True):
     body: bytes
     peer: str
     request_id: str
-    response_body: Body | None = None
+    response_body: Body
     guard: Guard | None = None
     warnings: list[str] = []
     acting_as: Principal | None = None

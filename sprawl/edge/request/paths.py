@@ -14,15 +14,18 @@ _UNESCAPED_PATH_CHARACTERS: Final = "!$&'()*+,;=@>"
 _MESSAGE_PATH_SEGMENTS: Final = [b"", b"v1", b"messages"]
 
 
-def normalize_path(raw_path: bytes) -> str:
+def normalize_path(path: str) -> str:
     """Return the path with only the escapes that affect routing or are not safe in a URL.
 
     Some HTTP libraries escape the colon of ``name:verb``. It stays escaped only in a message id,
     where ``a%3Aexplain`` and ``a:explain`` are both valid.
 
-    >>> normalize_path(b"/v1/%6Dessages/a%2fb%3Aexplain"), normalize_path(b"/v1/topics/a%3Apurge")
+    >>> normalize_path("/v1/%6Dessages/a%2fb%3Aexplain"), normalize_path("/v1/topics/a%3Apurge")
     ('/v1/messages/a%2Fb%3Aexplain', '/v1/topics/a:purge')
     """
+    if "%" not in path and path.isascii():
+        return path
+    raw_path = path.encode("latin-1", "replace")
     if b"%" not in raw_path:
         return raw_path.decode("utf-8", "replace")
     segments = raw_path.split(b"/")
@@ -39,16 +42,16 @@ def unescape_colons(path: str) -> str:
     return path.replace("%3A", ":").replace("%3a", ":")
 
 
-def reject_escaped_literals(raw_path: bytes, template: str) -> None:
+def reject_escaped_literals(path: str, template: str) -> None:
     """Raise InvalidRequest if a path matches ``template`` only after decoding its literal parts.
 
     The engine compares those parts as sent, to apply quotas, route to a leader and check quorum.
     Serving another spelling would bypass all three. Colons are exempt, because HTTP libraries
     escape them.
     """
-    if b"%" not in raw_path:
+    if "%" not in path:
         return
-    segments = unescape_colons(raw_path.decode("latin-1")).split("/")
+    segments = unescape_colons(path).split("/")
     for segment, expected in zip(segments, template.split("/"), strict=False):
         literal = expected.rpartition("}")[2]
         if not segment.endswith(literal):

@@ -1,4 +1,4 @@
-"""Consumer connections and requests that bypass the ASGI application.
+"""Consumer connections and requests that bypass the application.
 
 Start with ``topic_socket``.
 """

@@ -1,7 +1,7 @@
-"""Serve plain ``POST /v1/transactions`` requests without ASGI or a task.
+"""Serve plain ``POST /v1/transactions`` requests without a task.
 
 This module only decodes requests and writes responses; ``sprawl.broker.atomic_publish`` runs them.
-A large, unusual, denied or malformed request is passed to the ASGI application before any state changes.
+A large, unusual, denied or malformed request is passed to the application before any state changes.
 """
 
 import asyncio
@@ -24,14 +24,14 @@ _log: Final = logging.getLogger("sprawl.edge")
 
 _PATH: Final = "/v1/transactions"
 # The application checks these headers, or warns that it ignores them.
-UNUSUAL_HEADER_PREFIXES: Final = (
+_UNUSUAL_HEADER_PREFIXES: Final = (
     b"origin",
     b"sec-fetch-site",
     b"sprawl",
     b"x-sprawl",
     b"if-match",
 )
-JSON_RESPONSE: Final = (
+_JSON_RESPONSE: Final = (
     b"HTTP/1.1 %b\r\nDate: %b\r\nContent-Length: %d\r\nContent-Type: application/json\r\n\r\n%b"
 )
 
@@ -68,7 +68,7 @@ class TransactionFastPath:
                 key = value.decode("latin-1")
             elif name == b"prefer":
                 prefer = value.decode("latin-1")
-            elif name.startswith(UNUSUAL_HEADER_PREFIXES) or (
+            elif name.startswith(_UNUSUAL_HEADER_PREFIXES) or (
                 name == b"content-type" and value != b"application/json"
             ):
                 return False
@@ -91,7 +91,7 @@ class TransactionFastPath:
             result = done.result()
             status = b"200 OK\r\nSprawl-Duplicate: true" if result.is_duplicate else b"201 Created"
             body, date = encode_receipts(result), self._date_header_cache.at(self._now_ns())
-            connection.write(JSON_RESPONSE % (status, date, len(body), body))
+            connection.write(_JSON_RESPONSE % (status, date, len(body), body))
             connection.finish(False)
         elif isinstance(error, SprawlError):
             self._reject(connection, _PATH, error)

@@ -1,4 +1,4 @@
-"""Connections: TLS, connection limits, ASGI and WebSocket framing.
+"""Connections: TLS, connection limits, HTTP responses and WebSocket framing.
 
 Start with ``sprawl._hot.interfaces``.
 """

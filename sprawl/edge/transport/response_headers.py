@@ -7,17 +7,22 @@ from typing import Final
 
 LAST_CHUNK: Final = b"0\r\n\r\n"
 
-_REASON_PHRASE_BY_STATUS: Final = {status.value: status.phrase for status in HTTPStatus}
+_CR, _LF = b"\r\n"
+_STATUS_LINES: Final = {one.value: f"HTTP/1.1 {one} {one.phrase}".encode() for one in HTTPStatus}
 
 
 def head(status: int, headers: Iterable[tuple[bytes, bytes]], date: bytes) -> bytes:
-    """Encode the status line, headers and blank line. Values must not contain CR or LF."""
-    reason = _REASON_PHRASE_BY_STATUS.get(status, "")
-    lines = [f"HTTP/1.1 {status} {reason}".encode("ascii"), b"Date: " + date]
+    """Encode the status line, headers and blank line. Values must not contain CR or LF.
+
+    Names in lower case are capitalized.
+    """
+    lines = [_STATUS_LINES.get(status) or b"HTTP/1.1 %d " % status, b"Date: " + date]
     for name, value in headers:
-        assert not {13, 10} & set(value), name
-        lines.append(name + b": " + value)
-    return b"\r\n".join(lines) + b"\r\n\r\n"
+        assert _CR not in value, name
+        assert _LF not in value, name
+        lines.append(b"%b: %b" % (name.title() if name.islower() else name, value))
+    lines.append(b"\r\n")
+    return b"\r\n".join(lines)
 
 
 def chunk(data: bytes) -> bytes:

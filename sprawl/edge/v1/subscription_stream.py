@@ -76,8 +76,7 @@ async def _chunks_until_stalled(
     loop = asyncio.get_running_loop()
 
     def disconnect() -> None:
-        if call.response_body is not None:
-            call.response_body.prepare_end(_stalled_problem(pull_options.form))
+        call.response_body.prepare_end(_stalled_problem(pull_options.form))
         timeout.reschedule(loop.time())
 
     try:
@@ -125,11 +124,7 @@ async def _stream_chunks(
     call: Call, live: LiveSubscription, pull_options: PullOptions
 ) -> AsyncIterator[bytes]:
     pulls = call.broker.consumers.pulls
-    outlet = (
-        None
-        if call.response_body is None
-        else _StreamWriter(call.response_body, live, pull_options)
-    )
+    outlet = _StreamWriter(call.response_body, live, pull_options)
     # Flush the headers, so that the client knows it is connected.
     yield _HEARTBEAT_BY_FORMAT[pull_options.form]
     while not pulls.is_draining:
@@ -145,5 +140,4 @@ async def _stream_chunks(
         if given:
             # The generator resumes only after the connection has accepted the chunk.
             pulls.confirm_sent(live, pull_options)
-    if call.response_body is not None:
-        call.response_body.mark_interrupted()
+    call.response_body.mark_interrupted()

@@ -91,6 +91,7 @@ class PlainRequest:
     headers: list[tuple[bytes, bytes]] = field(default_factory=list)
     body: bytes = b""
     http_version: str = "1.1"
+    keep_alive: bool = True
     consumer_call: tuple[str, str] | None = None
     has_remote_owner: bool = False
     is_sqs: bool = False

@@ -1,4 +1,4 @@
-"""Fixtures that run the ASGI application on a native engine, without a node."""
+"""Fixtures that run the application on a native engine, without a node."""
 
 from collections.abc import AsyncIterator
 from random import Random
@@ -20,6 +20,7 @@ from sprawl.edge.request.call import Context
 from sprawl.edge.transport.history_watch import HistoryWatches
 from sprawl.node.tasks import Tasks
 from sprawl.node.wiring.delivery import Delivery as DeliveryComponents
+from tests.support.fakes.application_transport import ApplicationTransport
 from tests.support.fakes.plain_node import PlainView, PlainWatcher
 from tests.unit.edge.local_log import LocalLog
 
@@ -118,6 +119,6 @@ def context(
 
 @pytest.fixture
 async def client(context: Context) -> AsyncIterator[httpx.AsyncClient]:
-    transport = httpx.ASGITransport(build_app(context), client=("127.0.0.1", 40_000))
+    transport = ApplicationTransport(build_app(context))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost:8080") as http:
         yield http

@@ -18,6 +18,7 @@ from sprawl.edge.request.call import Changed, Context
 from sprawl.edge.request.endpoint import Endpoint
 from sprawl.edge.request.problems import error_response
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
+from tests.support.fakes.application_transport import ApplicationTransport
 from tests.support.fakes.plain_node import PlainView
 
 
@@ -153,7 +154,7 @@ async def test_handler_exception_is_500_with_unknown_outcome(
 
 async def test_health_port_has_health_ready_and_metrics_only(context: Context) -> None:
     app = build_app(dataclasses.replace(context, is_health_port=True))
-    transport = httpx.ASGITransport(app, client=("127.0.0.1", 1))
+    transport = ApplicationTransport(app)
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as http:
         served = {e.path for e in ENDPOINTS if (await http.get(filled(e))).status_code == 200}
         assert served == {"/health", "/healthz", "/ready", "/metrics"}
@@ -184,7 +185,7 @@ async def test_a_change_has_the_response_that_its_return_type_declares(
 
     await client.put("/v1/topics/t")
     app = Application(context, [count_things, delete_thing])
-    transport = httpx.ASGITransport(app, client=("127.0.0.1", 1))
+    transport = ApplicationTransport(app)
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as http:
         assert (await http.delete("/v1/things/t")).status_code == 204
         counted = await http.post("/v1/things")

@@ -17,6 +17,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
 from sprawl.limits import SLOTS_COUNT
+from tests.support.fakes.application_transport import ApplicationTransport
 from tests.support.fakes.plain_node import PlainView, PlainWatcher
 from tests.support.storage.local import Storage
 from tests.unit.edge.local_log import LocalLog
@@ -81,7 +82,7 @@ async def test_ready_is_503_unless_the_node_is_ready(
 async def test_node_with_a_leader_but_no_write_quorum_is_not_ready(context: Context) -> None:
     peers = SimpleNamespace(missing_quorum="node b cannot be reached")
     context.broker.peers = peers
-    transport = httpx.ASGITransport(build_app(context))
+    transport = ApplicationTransport(build_app(context))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost:8080") as client:
         response = await client.get("/ready")
         assert (response.status_code, response.json()["code"]) == (503, "no_quorum")
@@ -377,7 +378,7 @@ async def test_slow_compaction_continues_in_background_and_blocks_another(
     storage = Storage(tmp_path, 1)
     storage.open()
     context.broker.tiers = context.broker.tiers._replace(disk=storage.tier)
-    transport = httpx.ASGITransport(build_app(context))
+    transport = ApplicationTransport(build_app(context))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
         async with storage.tier.maintenance.suspended():
             with monkeypatch.context() as patch:

@@ -8,6 +8,7 @@ import pytest
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
 from sprawl.system.clock import SECOND_NS
+from tests.support.fakes.application_transport import ApplicationTransport
 from tests.support.fakes.plain_node import PlainView
 
 
@@ -16,7 +17,7 @@ async def test_suspect_clock_is_reported_and_only_accepted_locally(
     context: Context, view: PlainView, peer: str, status: int
 ) -> None:
     view.wall_ns = view.clock_ns + 600 * SECOND_NS
-    transport = httpx.ASGITransport(build_app(context), client=(peer, 1))
+    transport = ApplicationTransport(build_app(context), peer)
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost:8080") as http:
         clock = (await http.get("/v1/node")).json()["clock"]
         assert clock["suspect"] and clock["difference_s"] == 600.0

@@ -7,6 +7,7 @@ from sprawl._native import Engine
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
 from sprawl.system.clock import SECOND_NS
+from tests.support.fakes.application_transport import ApplicationTransport
 from tests.unit.edge.local_log import LocalLog
 
 
@@ -154,7 +155,7 @@ async def test_delete_is_local_only(
     context: Context, engine: Engine, peer: str, host: str, status: int
 ) -> None:
     engine.topics.put("t", {})
-    transport = httpx.ASGITransport(build_app(context), client=(peer, 1))
+    transport = ApplicationTransport(build_app(context), peer)
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:
         response = await http.delete("/v1/topics/t", headers={"host": host})
     assert response.status_code == status
