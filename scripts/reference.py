@@ -63,7 +63,7 @@ def settings() -> str:
     heads = ("Flag", "Variables, first wins", "Default", "Values", "Meaning")
     return (
         "# Settings\n\nSee [Write a settings file](../production.md#write-a-settings-file) for"
-        " precedence, and [configuration.md](configuration.md) for value formats."
+        " precedence, and [Configuration](operations.md#configuration) for value formats."
         f" A setting's key in the TOML file is its flag without the dash.\n\n{table(heads, rows)}\n"
     )
 

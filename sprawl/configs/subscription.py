@@ -72,7 +72,7 @@ SUBSCRIPTION_SETTINGS: Final = (
             "disconnects stalled consumers."),
     Setting("hold_retention", bool, False, "Keep unacknowledged messages beyond retention"),
     Setting("history", bool, False, "Record each attempt and its result in the topic NAME.history",
-            link="reference/job-history.md",
+            link="reference/jobs.md#history",
             note="A worker turns this on if it creates the subscription."),
     Setting("max_rate", number(0, limits.SUBSCRIPTION_RATE_MAX), 0,
             "Deliveries per second over all consumers", is_zero_unlimited=True),
@@ -86,7 +86,7 @@ SUBSCRIPTION_SETTINGS: Final = (
             "a new subscription."),
     Setting("max_rate_per_key", number(0, limits.SUBSCRIPTION_RATE_MAX), 0,
             "Deliveries per second and key over all consumers", is_zero_unlimited=True,
-            link="reference/subscriptions.md#rate-limit-per-key",
+            link="reference/subscriptions.md#limits-per-key",
             note="A limit implies `fair`, and works with either `order`."),
 )
 # fmt: on

@@ -76,7 +76,7 @@ TOPIC_SETTINGS: Final = (
 
     Setting("kafka", Object("KafkaConfig"), None,
             "Topic settings that follow Kafka's configuration. Null removes a limit or a hint",
-            omitted_from=_HTTP_ONLY, link="reference/kafka.md#records"),
+            omitted_from=_HTTP_ONLY, link="reference/kafka.md#topic-configs"),
     Setting("kafka.timestamp_type", Literal["CreateTime", "LogAppendTime"], "CreateTime",
             "Whether the producer or the broker sets a record's timestamp",
             kafka="message.timestamp.type"),

@@ -1,4 +1,4 @@
-"""The records of a history topic. ``docs/reference/job-history.md`` describes them."""
+"""The records of a history topic. ``docs/reference/jobs.md#history`` describes them."""
 
 from typing import Annotated, Final, Literal
 

@@ -1,6 +1,7 @@
 """Run the fencing protocol on one node, share its result with the cluster, and fork on request.
 
-The coordinator polls the bucket; followers poll the coordinator. See docs/reference/fencing.md.
+The coordinator polls the bucket; followers poll the coordinator.
+See docs/reference/cloud-tier.md#fencing.
 """
 
 import asyncio

@@ -14,7 +14,7 @@ from tests.support.kafka.scram import java_properties
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("apache-kafka")]
 
-PAGE = Path(__file__).parents[3] / "docs/reference/kafka-acls.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/access-control.md"
 
 
 def test_the_documented_user_produces_and_consumes(tmp_path):

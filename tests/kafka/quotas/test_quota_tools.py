@@ -15,7 +15,7 @@ from tests.support.kafka.teams import Team, logged_in, sasl_config
 
 DESCRIBE, ALTER = 48, 49
 EXACT, DEFAULT, ANY = range(3)
-RECIPE = Path(__file__).parents[3] / "docs/reference/terraform.md"
+RECIPE = Path(__file__).parents[3] / "docs/reference/kafka-ecosystem.md"
 
 
 @pytest.fixture

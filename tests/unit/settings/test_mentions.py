@@ -25,8 +25,14 @@ CLIENT_MENTIONS = {
     (name, "drain_timeout_s")
     for name in ("sprawl/client/worker.py", "docs/long-jobs.md", "docs/reference/python-client.md")
 }
-# The changelog names removed settings, and contributor pages name Python fields.
-UNCHECKED_PAGES = ("docs/changelog/", "docs/design/", "docs/contributing/")
+# The changelog names removed settings, contributor pages name Python fields, and the generated
+# page of bodies names the fields of responses.
+UNCHECKED_PAGES = (
+    "docs/changelog/",
+    "docs/design/",
+    "docs/contributing/",
+    "docs/reference/schemas.md",
+)
 
 
 def _python_strings(source):

@@ -1,4 +1,4 @@
-//! Encodes outcomes as the records of a history topic. See `docs/reference/job-history.md`.
+//! Encodes outcomes as the records of a history topic. See `docs/reference/jobs.md#history`.
 
 use super::error_group::error_group;
 use super::job::JOB_ID_HEADER;

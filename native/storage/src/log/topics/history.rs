@@ -1,4 +1,4 @@
-//! Recognizes the topics that the broker writes as job histories. See `docs/reference/job-history.md`.
+//! Recognizes the topics that the broker writes as job histories. See `docs/reference/jobs.md#history`.
 //!
 //! A tagged setting decides, because an application's own topic may have such a name too.
 
