@@ -8,6 +8,8 @@ The score is the mean absolute error divided by that of the better baseline, nai
 naive. This equals the ratio of their MASE. AutoETS is included if statsforecast is installed (``uv
 pip install --group forecast``). Results go to ``perf/results/<date>-forecast.json``. ``--others``
 runs a separate tuning set and saves nothing.
+
+The models were designed with the default series in view, so the results for those are optimistic.
 """
 
 import argparse

@@ -2,7 +2,14 @@
 
 All rows but ``balancing-irregular`` run three nodes under CPU quotas, which need write access to
 cgroups. Keys with ``base`` describe the variant without the feature.
-See docs/contributing/benchmarks.md for the method.
+
+Logs are on tmpfs, and a node shares its quota with its predictor's worker. Publishes are 128 bytes.
+In the latency rows, the balancing timers and the forecaster's minutes run twelve times faster than
+usual. Leadership transfers do not, so their pauses affect twelve times the usual share of
+publishes.
+
+``balancing-irregular`` runs the production balancer and models in a load model, without nodes:
+three runs of four hours, in which two slots burst at random.
 """
 
 import sys

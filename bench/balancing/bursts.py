@@ -3,6 +3,10 @@
 Both clusters run side by side, so that changes in the machine's speed affect them equally. Followers
 also store a burst, so moving leaders raises the saturation rate only a little. Each round therefore
 measures that rate for both placements, and offers a peak load between the two.
+
+Two partitions on different nodes take turns to add half of the steady load, for two minutes in
+every five. The nodes train on a generated two-hour history. ``leader_share`` is the bursting node's
+share of the load as a burst starts, which is ideally 0.33.
 """
 
 import asyncio

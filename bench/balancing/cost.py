@@ -2,6 +2,11 @@
 
 Timers are not shortened. The measurement covers two minutes of forecasts from a full history, and
 the training of one resource model per cluster. Three nodes usually train 0.7 in that time.
+
+The predictor's cost is nearly fixed, so its share of the quota is about seven times its share of a
+core. Identical clusters can differ by over 10%, so also compare ``cpu_percent``. That is the share
+of the predictor's worker and event loop tasks, without startup, cache effects and reads from the
+worker.
 """
 
 import asyncio

@@ -1,6 +1,9 @@
 """Publish latency under a skewed load. The variants run one after the other.
 
 Loads are fractions of the rate that saturates one leader, which is measured first.
+
+One node's partitions get 1.1 times that rate. Without balancing the backlog keeps growing, so the
+ratio depends on the duration of the measurement.
 """
 
 import asyncio

@@ -1,7 +1,8 @@
 """``python -m bench.capacity [name …]``: compare ``/v1/capacity`` with what then happens.
 
 Each row runs one node on tmpfs with the CPU quota of ``bench.scaling``'s single node, which needs
-write access to cgroups. See docs/contributing/benchmarks.md for the method.
+write access to cgroups. Each of 64 clients has one request in flight. A job is a publish, a pull
+and an ack.
 """
 
 import json

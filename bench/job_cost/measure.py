@@ -1,4 +1,23 @@
-"""Measure one row. Its systems run side by side, and take turns to receive jobs."""
+"""Measure one row. Its systems run side by side, and take turns to receive jobs.
+
+A round measures the idle cost of all systems together, and then sends jobs to each in turn. The
+order alternates between rounds. ``--idle-seconds`` should be a multiple of the clients' poll
+timeouts, which are up to 30 s.
+
+| Metric | Meaning |
+|---|---|
+| ``cpu_us`` | CPU time of all server processes per job, less their idle cost |
+| ``total_cpu_us`` | The same, including the idle cost |
+| ``idle_percent``, ``idle_wakeups`` | Share of a core, and wakeups per second, while the workers wait |
+| ``p50_us``, ``p99_us`` | Time from the start of a publish to the start of its handler |
+| ``syncs``, ``system_calls`` | Per job, on all servers; syncs are ``fsync``, ``fdatasync`` and ``io_submit`` |
+| ``python_calls`` | Function calls and coroutine resumptions per job, in the nodes' main processes |
+
+CPU time excludes kernel threads, such as those that complete disk writes. The counts come from a
+separate load after the last round, because counting slows a server down. They include idle work,
+and are lower on a busy machine, where jobs share commits. System calls are counted with ``perf``,
+which usually needs root. Idle rows have counts only with ``--top``, and then per second.
+"""
 
 import sys
 import time

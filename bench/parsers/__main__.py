@@ -9,6 +9,9 @@ limits and beyond them has the same target of 0.25 s. Only a run of all cases sa
 
 Most Kafka cases take seconds, so they start with a sample that has an eighth of the items. The full
 request follows if the sample's stall exceeds a tenth of the target.
+
+The sample can miss a cost that grows faster than the request, such as garbage collection.
+``--full`` runs every case in full.
 """
 
 import argparse

@@ -9,4 +9,8 @@ In a closed loop, a publisher waits for responses, or for every reader to receiv
 Protocols without acknowledgments use ping and pong. In an open loop (``--rate``), message n is due
 at start + n / rate and latency is measured from then, so a stall counts against every message it
 delays. The first 0.5 s are discarded.
+
+Runs are short and have an enlarged memory tier, so their rates are not sustainable. On disk, Sprawl
+responds to an ack after its fsync, and JetStream before. SSE rows use a fresh channel for every
+30,000 messages, because nchan stalls on longer ones.
 """

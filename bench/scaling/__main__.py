@@ -4,7 +4,11 @@ The ``scaling-*`` rows give every process the same CPU quota, which needs write 
 The ``baseline-*`` rows compare this build with the ``sprawl`` program in ``SPRAWL_BASELINE_BIN``.
 A throughput row's value is the lower of its ratios for single and batched publishes. Keys with
 ``base`` describe the smaller cluster or the baseline.
-See docs/contributing/benchmarks.md for the method.
+
+Messages are 1 KiB, and are sent singly and in batches of 100, straight to their leaders. The
+publish rows with quotas use 1,024 partitions, logs on tmpfs and one cgroup per process. A run is
+invalid if the stored count is wrong, if no node is throttled in 70% of the periods, or if the
+generators need over half a core.
 """
 
 import os

@@ -1,4 +1,10 @@
-"""Decide whether a soak run passed."""
+"""Decide whether a soak run passed.
+
+A node's memory and file descriptors may grow by 10% from the second 20 minutes to the last. Client
+connections move at each failover, so they are counted for the whole cluster instead, and may grow
+by half. The memory tier, the cloud read cache and the cloud worker's free heap may take 500 MiB
+together.
+"""
 
 from collections.abc import Mapping, Sequence
 from statistics import median

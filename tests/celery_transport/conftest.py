@@ -1,4 +1,11 @@
-"""Fixtures shared by the tests of the Celery transport."""
+"""Fixtures shared by the tests of the Celery transport.
+
+The integration suites of Celery and Kombu are not in this repository. Celery's takes the broker's
+URL from ``TEST_BROKER``, uses Redis for results, and needs ``WORKER_LOGLEVEL=INFO``. Kombu's needs
+subclasses with connection fixtures. A few of their tests expect behaviour that this transport
+lacks: it fails over without changing Kombu's ``port``, keeps scheduled tasks in the broker, and
+accepts only properties that have a JSON form.
+"""
 
 import os
 import subprocess

@@ -3,6 +3,45 @@
 ``SPRAWL_FAULTS`` selects the mode: ``test`` (default), ``short`` or ``long``.
 ``SPRAWL_FAULTS_LEVEL`` sets the durability level. ``SPRAWL_FAULTS_PROGRAM`` is ``sprawl``, or
 ``model`` to validate the tests against the model node. ``SPRAWL_FAULTS_SEED`` reproduces a run.
+
+``SPRAWL_FAULTS_RESULTS`` names a directory for the measurements, which need the ``release``
+profile.
+
+Each row of the matrix is a marker. Some need loop devices, strace, cgroup v1 or time namespaces.
+
+| Row | Fault |
+|---|---|
+| K1, K2 | SIGKILL of one node; of a leader, then of all nodes |
+| K3 | SIGKILL at the n-th write, fsync, rename or send |
+| K4, N7 | SIGKILL or partition of a source, a receiver or the Raft leader during a join or decommission |
+| P1, P2, P3 | Power loss on ext4 or XFS: one node, also with torn sectors; three within 200 ms; three with pauses |
+| P4 | A node loses its disk |
+| P5, P6 | EIO and ENOSPC; the order of syncs, responses and file reuse in a system call trace |
+| D1, D2, D3 | A full disk; a slow or hanging disk; log files released under readers, and their space |
+| B1, B2, B3 | Flipped bits and lost writes; truncated, zeroed, swapped, deleted or outdated files; corruption on several replicas |
+| N1, N2, N3 | Partitions; connection resets; gossip under faults, compared with the foca library |
+| N4, N5, N6 | Membership changes; a paused or starved node; a rejected rolling upgrade, then a full stop |
+| N8 | A wrong MTU on a follower, a slot leader, the coordinator or the Raft leader; a slow network |
+| M1, M2, M4 | The object store is down; returns wrong responses; denies access |
+| M3, M5, M6 | An interrupted upload; corrupt objects; failover during uploads |
+| T1, T2, T3 | A jumping or corrected clock; a clock years ahead; a reset monotonic clock |
+| X1 | Random faults during uploads, for ``SPRAWL_FAULTS_S`` seconds (1,800) |
+
+Every row tests the guarantees G2 and G14 of docs/reference/guarantees.md, and the benchmarks test
+G13.
+
+| Guarantee | Rows |
+|---|---|
+| G1, G5, G7 | K1 |
+| G3 | K1-K4, N7, P1-P3, D1, D2 |
+| G4 | P5, P6 |
+| G6 | K2, N1 |
+| G8 | T1-T3 |
+| G9 | K1, M1-M6 |
+| G10 | B1-B3, D3 |
+| G11 | N1-N5, P4 |
+| G12 | K2, N1, N4, N5, N8, P4, D1, D2 |
+| G15 | T1, T2 |
 """
 
 import os

@@ -1,4 +1,8 @@
-"""Faults that reviews found in the server, planted again by undoing their fixes."""
+"""Faults that reviews found in the server, planted again by undoing their fixes.
+
+They measure what random seeds find. A seed finds a fault only if it fails for that reason, and
+passes without the fault. A new operation changes what every seed draws, so no seed is kept here.
+"""
 
 from typing import Final
 
