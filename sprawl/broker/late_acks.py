@@ -2,6 +2,10 @@
 
 The dead letter may be stored as soon as the lease expires. The owner therefore finds it by its
 idempotency key, and marks it as purged in the redrive ledger. The original may be gone by then.
+
+The ack stays stale if the search takes too long, or if the ledger is full. So does that of a
+message which has already passed through two dead-letter topics, because other copies share the key
+of its letter.
 """
 
 import asyncio

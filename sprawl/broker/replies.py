@@ -7,6 +7,10 @@ shortly after it is received.
 A reply whose requester is waiting needs no space, and is never rejected. ``ReplyExchange`` has the
 waiting requesters, and keeps the received replies in the space that the others leave. A full store
 then evicts the oldest replies of the owners that hold the most.
+
+No record is written for a mere reader, while the disk tier rejects publishes, or while the replies
+exceed ``REPLY_DISK_PERCENT`` of the disk limit. ``reply_forwarder`` therefore also sends unreceived
+replies to the next leader.
 """
 
 import asyncio

@@ -1,6 +1,16 @@
 """Decide how many messages a worker leases before it has the capacity to start them.
 
-``docs/design/delivery.md`` gives the reasons. ``clients/js/src/prefetch.ts`` has the same rules.
+A worker that pulled only for free handlers would idle for a round trip per job. It therefore keeps
+a window of messages, which one background pull refills. ``clients/js/src/prefetch.ts`` has the same
+rules:
+
+- The round trip is that of the fastest recent pull, so that a stall does not enlarge the window.
+- The window covers at most half a second of work, which bounds the wait of a prefetched job. It
+  opens gradually, because a few quick jobs are no estimate.
+- The buffer is released after ``hold_s``, because the handlers have become slow. That is also
+  checked before each start, because a blocked process may have lost its leases.
+- A stale ack releases the buffer too, because a seek may have revoked its leases.
+- The worker reloads the subscription's settings regularly, because an edit can forbid prefetching.
 """
 
 import math

@@ -1,4 +1,9 @@
-"""The table of supported APIs. The ApiVersions response is derived from it."""
+"""The table of supported APIs. The ApiVersions response is derived from it.
+
+To add an API, write a coroutine that returns one dict for all versions, and list it here. It may
+instead return an encoded body, or put the results of ``encode_struct`` in its dict. Also add a
+valid request to ``tests/kafka/protocol/examples.py``, or the test of the advertised versions fails.
+"""
 
 from functools import partial
 

@@ -1,6 +1,9 @@
 """The leader epochs that Kafka clients see.
 
 ``native/core/src/edge/kafka/epochs.rs`` has the same definition for Fetch, ListOffsets and Metadata.
+
+An undelete in place of a younger topic lowers the epoch. Metadata therefore reports -1 until that
+topic is purged.
 """
 
 from typing import Final

@@ -1,6 +1,9 @@
 """Read the groups of a cluster, of every type, with their offsets.
 
 A broker lists the groups that it coordinates, so each listing also finds the current coordinators.
+
+A listing is complete only if every broker responds, and no partition of ``__consumer_offsets`` is
+offline or moves meanwhile.
 """
 
 import asyncio

@@ -3,6 +3,9 @@
 The target accepts gaps in the offsets, so it cannot notice a skipped record. Therefore any error
 stops the partition's ``Transfer`` and discards its records, and only a new ``Transfer`` that starts
 at the target's end offset continues the copy.
+
+Only the consumer advances the end offset. A trailing gap is imported when the consumer reports the
+end of the partition, and never because of ListOffsets.
 """
 
 import asyncio

@@ -2,5 +2,5 @@
 
 Start at ``server``. The actions on messages are in ``native/core/src/edge/sqs``. ``queues`` and
 ``move_tasks`` have the others, ``attributes`` and ``redrive_policies`` map a queue's attributes to
-settings, and ``call`` has what the actions share. See docs/design/sqs.md.
+settings, and ``call`` has what the actions share. See docs/design/http.md#sqs-gateway.
 """

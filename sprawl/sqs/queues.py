@@ -2,6 +2,9 @@
 
 A queue is a topic and a subscription of the same name. The subscription is created last and deleted
 first, so a queue exists exactly while its subscription does.
+
+The topic has the setting ``sqs_queue``, so a retry can tell the remains of an interrupted request
+from another application's topic.
 """
 
 from collections.abc import AsyncIterator, Callable, Mapping

@@ -86,9 +86,9 @@ def main(release):
     with tempfile.TemporaryDirectory() as folder, closing(Nodes(Path(folder))) as nodes:
         node = start_sampled_node(nodes, release)
         write("http", documented(http_names(node)))
-        # The user docs link to this page's table of API versions.
-        apis = (release / "docs/design/kafka.md").read_text()
-        write("kafka", _documented(kafka_names(node), [apis]))
+        # The table of API versions has no backticks.
+        apis = [path.read_text() for path in release.glob("docs/*/kafka.md")]
+        write("kafka", _documented(kafka_names(node), apis))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 /**
  * Decides how many messages a worker leases before it has the capacity to start them.
  *
- * `docs/design/delivery.md` gives the reasons. `sprawl/client/_prefetch.py` has the same rules.
+ * `sprawl/client/_prefetch.py` has the same rules, and gives their reasons.
  */
 import type { WireMessage } from "./message.js";
 import type { SubscriptionConfig } from "./subscriptions.js";

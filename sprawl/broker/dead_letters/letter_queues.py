@@ -2,6 +2,9 @@
 
 Such a queue has its own consumers, so its subscription and not only the redrive ledger decides
 which dead letters are left.
+
+A redrive and an SQS move task both mark a letter in the source queue's ledger, so neither copies a
+letter that the other has.
 """
 
 import logging

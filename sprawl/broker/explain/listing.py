@@ -2,6 +2,9 @@
 
 The owner sends the same request to every partition leader and merges the results. Each leader stops
 after ``MESSAGE_LIST_SCAN_S``, so a page can be short or empty although more messages follow.
+
+The page token is the lowest position at which a leader stopped, so it stays valid across leader
+changes.
 """
 
 import asyncio

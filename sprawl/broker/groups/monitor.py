@@ -2,6 +2,8 @@
 
 Consumers commit an unchanged offset again and again, so a commit's time does not show progress. A
 stall is found by comparing measurements instead, and a new coordinator starts to time it from zero.
+
+The lag in seconds uses append times, because producers can set any record timestamp.
 """
 
 import random

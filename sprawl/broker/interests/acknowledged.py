@@ -3,6 +3,8 @@
 Each partition's leader does this, from the partition's interests. It raises the log start offset, and
 records the settled ranges above it. Both apply only once the subscriptions' progress is durable, so
 a failover cannot return to a removed message.
+
+A restored backup can count messages as ``lost`` that were settled and removed while it was made.
 """
 
 import asyncio

@@ -1,7 +1,11 @@
 """Give the delayed and failed messages from before feature level 12 their retention holds.
 
 Those releases recorded none. The engine stops a limit at the first old message that this task has not
-read yet. See "Delay holds" in ``docs/design/delivery.md``.
+read yet.
+
+A message is old if it precedes the node's ``holds_since_ns``, which only a cluster that was created
+below level 12 has. Each old message is read about once, shortly before its removal, so a partition
+within its limits is not read at all.
 """
 
 import asyncio

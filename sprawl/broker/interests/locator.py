@@ -1,7 +1,7 @@
 """Read the parts of the log in which a subscription knows its unsettled messages only by a range.
 
-An edit, a restart or a failover leaves such ranges, and so does a very long backlog. Retention keeps
-all of a range until it has been read. See "Acknowledged retention" in ``docs/design/delivery.md``.
+An edit, a restart or a failover leaves such ranges, and so does a very long backlog. Retention
+keeps all of a range until it has been read. A corrupt range is kept until delivery has passed it.
 """
 
 import asyncio

@@ -2,6 +2,8 @@
 
 Any reader may subscribe, so a subscription must show that it is the topic's worker. Every other
 subscription can delay a removal, but cannot cause one.
+
+A hold that is already stored does not depend on rights, so a revocation releases none.
 """
 
 from sprawl.broker.topics.names import subscribed_names

@@ -1,1 +1,1 @@
-"""The status, promotion and group offsets of mirror topics. See docs/design/mirror.md."""
+"""The status, promotion and group offsets of mirror topics. See docs/design/kafka.md."""

@@ -1,4 +1,8 @@
-"""Store a consumer group's offsets from the source, without replacing this cluster's commits."""
+"""Store a consumer group's offsets from the source, without replacing this cluster's commits.
+
+A copied offset has the leader epoch -2^31, which clients see as -1. An offset with any other epoch
+was committed in this cluster.
+"""
 
 from collections.abc import Sequence
 from typing import Annotated, Literal, TypedDict

@@ -1,6 +1,12 @@
 """Serve what a copier must know about earlier runs. Runs on the coordinator.
 
-See "Stored history" in ``docs/design/mirror.md``.
+A copier has no storage of its own. It must not create a topic again that was promoted and then
+deleted, so the topic's leader stores its name and source here before the deletion. The promotion
+itself needs no coordinator.
+
+The target can have ACLs of its own, so a copier deletes only those that came from the source. It
+adds a binding's digest here before it creates the binding, and removes the digest after the
+deletion.
 """
 
 import time

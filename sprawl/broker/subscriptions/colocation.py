@@ -1,7 +1,8 @@
 """Move the owner of a busy subscription to the node that leads all of its partitions.
 
-A job then needs no request between an owner and a shard. The move is an ordinary leadership transfer
-of the owner's slot, so no guarantee depends on it. See "Colocation" in docs/design/delivery.md.
+A job then needs no request between an owner and a shard. The move is an ordinary leadership
+transfer of the owner's slot, so no guarantee depends on it. The subscription's records do not
+change, so it needs no feature level, and a restored cluster repeats it.
 """
 
 import logging

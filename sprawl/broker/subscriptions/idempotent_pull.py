@@ -1,6 +1,10 @@
 """Serve the repeat of a pull that has a ``Pull-Id``, and a first one that the engine did not parse.
 
 The native consumer queues keep the running pulls and their batches.
+
+A repeat extends the batch's leases, which also commits them, and returns those that are still
+valid. A lease outlives the removal of its message, so this extension is marked as a delivery. The
+partition's leader rejects it for a message that was removed, cancelled or replaced.
 """
 
 import asyncio

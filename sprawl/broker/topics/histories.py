@@ -1,4 +1,8 @@
-"""Reserve the names of history topics, and delete the empty ones that no subscription writes to."""
+"""Reserve the names of history topics, and delete the empty ones that no subscription writes to.
+
+The setting ``$history`` makes a topic a history. Its name does not, because an application may use
+the same suffix.
+"""
 
 import asyncio
 from contextlib import suppress

@@ -1,4 +1,7 @@
-"""The names and slots of consumer groups, and the errors about them."""
+"""The names and slots of consumer groups, and the errors about them.
+
+A name's length is limited because each offset record contains it.
+"""
 
 import re
 from typing import Final

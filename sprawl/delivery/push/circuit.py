@@ -3,6 +3,8 @@
 The circuit opens after ``PUSH_FAILURES_MAX`` consecutive failures or a ``Retry-After``. Nothing is
 sent while it is open. After the pause it is half-open: a failure reopens it for twice as long, with
 jitter and up to a limit. A success closes it, but never before the end of a ``Retry-After``.
+
+Each subscription has its own breaker, because hosted services put many customers on one host.
 """
 
 from random import Random

@@ -1,9 +1,10 @@
 """Apply the delivery rules that span partitions when different nodes lead them.
 
 Four rules do: key order after a topic grows, exclusive keys for redriven and delayed messages,
-delivering suspects one at a time, and ``max_rate_per_key`` (all in docs/design/delivery.md). The
-subscription's owner sends a ``Directive`` with each pull from a partition leader and gets
-``Withheld`` back. Missing or outdated reports only delay messages, or give a key one extra burst.
+delivering suspects one at a time, and ``max_rate_per_key`` (see
+docs/design/delivery.md#rules-that-span-partitions). The subscription's owner sends a ``Directive``
+with each pull from a partition leader and gets ``Withheld`` back. Missing or outdated reports only
+delay messages, or give a key one extra burst.
 """
 
 from collections.abc import Callable, Iterator

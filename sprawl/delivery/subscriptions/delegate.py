@@ -9,6 +9,9 @@ Invariants:
 - A delegation expires here before it does at the owner.
 - A report follows every direct pull and ack, so that the owner wakes its waiting consumers.
 - A shard leases directly only under the directive that the owner last sent with a pull.
+
+The repeat of a pull can arrive at any node. A delegate therefore reserves each ``Pull-Id`` at the
+owner before it leases. The owner serves a repeat itself, and fetches the batch from the delegate.
 """
 
 import asyncio

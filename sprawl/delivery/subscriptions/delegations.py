@@ -2,6 +2,8 @@
 
 This is the owner's side; ``delegate`` is the other. A delegation is never
 revoked. A change that must apply to all later requests waits until the granted ones have expired.
+
+A new owner assumes that its predecessor has just granted a delegation.
 """
 
 import asyncio

@@ -2,6 +2,10 @@
 
 A heartbeat waits for no write, and the worker repeats it every second. It is therefore not retried here,
 and a leader that does not respond delays the results of the others only briefly.
+
+Heartbeats are separate from lease extensions, which wait for a commit and are due only four times
+per lease. Workers poll for cancellations, so the node keeps no state about them, and a failover has
+nothing to restore.
 """
 
 import asyncio

@@ -5,6 +5,10 @@ Every request to a shard carries the leases of the other nodes, and every respon
 
 - Only one node leases at a time.
 - No node leases until every leader has reported, unless that takes too long.
+
+Two concurrent pulls could each take a key's last lease, and a new owner does not know the restored
+leases. A former leader's counts stay until its successors report, because leases survive a
+failover.
 """
 
 import asyncio

@@ -3,6 +3,9 @@
 Predictions are stored in ``LiveSubscription.loss``. Each step checks a bounded number of
 partitions, which grows during a pass, so the time of a pass grows with the square root of its work.
 A warning is logged once per subscription, and again only after it has recovered.
+
+The forecast follows each partition's oldest unsettled message, so it misses a shorter TTL behind
+that one. It does not predict eviction at the disk limit.
 """
 
 import logging

@@ -2,6 +2,9 @@
 
 The first member with the consumer protocol upgrades a classic group. The classic members stay, and
 ``MixedGroup`` serves them. When only they remain, the group is downgraded. Does no I/O.
+
+A downgrade waits until the remaining members have the same epoch, which becomes the generation.
+Unlike Kafka, it also rebalances if the restart of a static member has caused it.
 """
 
 from typing import Final

@@ -1,4 +1,7 @@
-"""Read the next pages of a backlog while the consumer processes the previous response."""
+"""Read the next pages of a backlog while the consumer processes the previous response.
+
+The prefetched bytes are limited, because more would queue ahead of all other reads on a slow disk.
+"""
 
 import asyncio
 import time

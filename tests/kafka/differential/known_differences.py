@@ -1,4 +1,4 @@
-"""The differences from Apache Kafka that the test allows. The manual lists each of them."""
+"""The differences from Apache Kafka that the test allows, each with its reason."""
 
 import re
 from collections.abc import Callable
