@@ -18,8 +18,6 @@ from setuptools.command.sdist import sdist
 HERE = Path(__file__).resolve().parent
 IS_SDIST = (HERE / "PKG-INFO").exists()
 SOURCE = (HERE if IS_SDIST else HERE.parent.parent) / "sprawl"
-PACKAGES = ("celery", "client", "outbox", "tasks", "testing", "util")
-SHARED_FILES = ("__init__.py", "errors.py", "limits.py", "py.typed")
 PRIVATE_DIRECTORY = "_sprawl_client"
 
 
@@ -34,8 +32,10 @@ def read_version() -> str:
 def copy_package(target: Path) -> None:
     """Replace ``target`` with the client and the modules that it shares with the broker."""
     shutil.rmtree(target, ignore_errors=True)
-    modules = [path for package in PACKAGES for path in SOURCE.glob(f"{package}/**/*.py")]
-    for path in (*(SOURCE / name for name in SHARED_FILES), *modules):
+    patterns = tomllib.loads((HERE / "pyproject.toml").read_text("utf-8"))["tool"]["sprawl"][
+        "files"
+    ]
+    for path in (path for pattern in patterns for path in SOURCE.glob(pattern)):
         copy = target / path.relative_to(SOURCE)
         copy.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, copy)

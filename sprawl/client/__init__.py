@@ -29,8 +29,9 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Handlers | ``job_runner``, ``handler_threads``, ``router``, ``final_failure`` |
 | Progress and stopping | ``heartbeats``, ``stopping``, ``abandoned_jobs`` |
 | The worker command's hooks | ``worker_monitor``, ``supervision`` |
-| Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
-| Following a job | ``job_status``, ``job_steps``, ``job_timeline``, ``job_ids`` |
+| Administration | ``topics``, ``subscriptions``, ``schedules``, ``admin_requests`` |
+| Dead letters | ``dead_letters``, ``dead_letter_filter`` |
+| Following a job | ``job_status``, ``job_steps``, ``job_timeline``, ``job_ids``, ``sqs_ids`` |
 | Result types | ``explain``, ``cancellation``, ``promotion``, ``effects``, ``_jobs``, ``_record`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |

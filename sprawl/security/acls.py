@@ -3,11 +3,12 @@
 import hashlib
 from enum import IntEnum
 from functools import cached_property, lru_cache
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct, msgpack, structs
 
-from sprawl._native import AclIndex
+if TYPE_CHECKING:
+    from sprawl._native import AclIndex
 
 ALL_USERS: Final = "*"
 """The name in ``User:*``, whose bindings apply to all users, or only its denials outside the cluster."""
@@ -110,6 +111,9 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, eq=False):
     @cached_property
     def index(self) -> AclIndex:
         """The compiled bindings."""
+        # The client's package has this module for `sprawlctl token`, but has no extension.
+        from sprawl._native import AclIndex
+
         return AclIndex(list(map(structs.astuple, self.bindings)))
 
     @cached_property

@@ -217,7 +217,7 @@ class Cluster:
 
 
 def _require_node_package() -> None:
-    if find_spec("sprawl.cli") is None:
+    if find_spec("sprawl.node") is None:
         raise RuntimeError("starting a node needs the package sprawl-node; install it")
 
 

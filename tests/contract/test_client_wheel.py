@@ -4,6 +4,7 @@ pip runs with ``--no-index``. Each environment gets its dependencies as links to
 """
 
 import ast
+import json
 import os
 import re
 import shutil
@@ -19,14 +20,39 @@ from importlib import metadata
 import pytest
 
 import sprawl
-from sprawl import _native
+from sprawl import _native, limits
 from sprawl.client.codec import CODECS
 from sprawl.client.sync import Client
+from sprawl.testing import Node
 from tests.support.programs.shell import ROOT
 
-PROJECT = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
-DEPENDENCIES = [re.match(r"[\w-]+", line)[0] for line in PROJECT["dependencies"]]
+SOURCE = ROOT / "sprawl"
+PYPROJECT = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())
+DEPENDENCIES = [re.match(r"[\w-]+", line)[0] for line in PYPROJECT["project"]["dependencies"]]
+DEPENDENCIES += ["markdown-it-py", "mdurl", "pygments"]  # Those of rich.
 EVERYTHING = [one.name for one in metadata.distributions() if not one.name.startswith("sprawl")]
+
+NODE_COMMANDS = [
+    "backup create copy",
+    "backup verify copy",
+    "backup restore copy --path data",
+    "tier accept-empty-bucket --path data",
+    "tier verify",
+    "tier restore --path data",
+    "tier query SELECT",
+    *(
+        f"mirror {command} --source localhost:9092"
+        for command in ("plan", "run", "status", "verify", "promote orders", "copy-back orders")
+    ),
+]
+CRYPTOGRAPHY_COMMANDS = [
+    *(f"key {command} billing" for command in ("generate", "rotate", "show")),
+    "secure init cluster --hosts localhost",
+    "secure add-node cluster --host localhost",
+    "secure remove-node cluster --node-id node-1",
+    "secure renew cluster",
+    "pub orders paid --encrypt-to billing.pub",
+]
 
 ROUND_TRIP = """
 import sys
@@ -50,10 +76,16 @@ print(sprawl.__version__, "native" if backend.IS_NATIVE else "pure")
 """
 
 
-def run(*command, cwd, **variables):
+def run(*command, cwd, stdin="", **variables):
     inherited = {k: v for k, v in os.environ.items() if not k.startswith(("PYTHON", "GIT_"))}
     result = subprocess.run(
-        command, cwd=cwd, env=inherited | variables, capture_output=True, text=True, check=False
+        command,
+        cwd=cwd,
+        input=stdin,
+        env=inherited | variables,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout.strip()
@@ -75,6 +107,9 @@ class Environment:
 
     def python(self, *arguments, **variables):
         return run(self.path / "bin/python", *arguments, cwd=self.path, **variables)
+
+    def run_script(self, name, *arguments, **variables):
+        return run(self.path / "bin" / name, *arguments, cwd=self.path, **variables)
 
     def pip(self, *arguments):
         command = [sys.executable, "-m", "pip", "--python", self.path / "bin/python", *arguments]
@@ -123,12 +158,15 @@ def client_only(tmp_path_factory, client_wheel):
     return environment
 
 
-def test_client_works_alone_in_under_10_mb(node, client_wheel, client_only):
+def test_client_works_alone_in_under_30_mb(node, client_wheel, client_only):
     assert client_wheel.name == f"sprawl_client-{sprawl.__version__}-py3-none-any.whl"
     run(sys.executable, "scripts/wheel_contents.py", client_wheel, cwd=ROOT)
     assert client_only.round_trip(node) == "pure"
     tree = client_only.site.walk(follow_symlinks=True)
-    assert sum((top / n).stat().st_size for top, _, names in tree for n in names) < 10_000_000
+    assert sum((top / n).stat().st_size for top, _, names in tree for n in names) < 30_000_000
+
+    with pytest.raises(AssertionError, match="needs the package sprawl-node"):
+        client_only.python("-c", "from sprawl.testing import Node; Node('data')")
 
     # It reads every codec, although cramjam is not installed.
     topic = f"wheel-{uuid.uuid4().hex}"
@@ -150,27 +188,114 @@ with Client({node.url!r}) as client:
     assert "pip install cramjam" in error
 
 
+def imports_of(path):
+    """Yield the absolute name of everything that a module imports, also inside functions."""
+    for statement in ast.walk(ast.parse(path.read_text())):
+        if isinstance(statement, ast.Import | ast.ImportFrom):
+            prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
+            yield from (prefix + alias.name for alias in statement.names)
+
+
+@pytest.mark.medium
 def test_client_imports_only_what_its_wheel_provides():
     """Check the source, because running the client does not reach every lazy import."""
-    setup = (ROOT / "clients/python/setup.py").read_text()
-    shared = re.findall(r"(\w+)\.py", re.search(r"SHARED_FILES = \([^)]+", setup)[0])
-    allowed = {*sys.stdlib_module_names, *(name.replace("-", "_") for name in DEPENDENCIES)}
-    allowed |= {"cryptography", "opentelemetry", "sprawl.__version__"}
-    allowed |= {f"sprawl.{name}" for name in ("client", "outbox", "tasks", "util", *shared)}
-    modules = [*ROOT.glob("sprawl/client/**/*.py"), *ROOT.glob("sprawl/util/*.py")]
-    modules += ROOT.glob("sprawl/tasks/*.py")
-    others = set()
-    for path in (*modules, *(ROOT / f"sprawl/{name}.py" for name in shared)):
-        for statement in ast.walk(ast.parse(path.read_text())):
-            if isinstance(statement, ast.Import | ast.ImportFrom):
-                prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""
-                names = {re.match(r"(sprawl\.)?\w+", prefix + a.name)[0] for a in statement.names}
-                others |= {f"{path.stem}: {name}" for name in names - allowed}
-    assert others == {
-        "background: uvloop",
-        "_gevent: gevent",  # Imported only after gevent has patched the process.
-        "_record: pydantic_core",  # Only Pydantic calls the method that imports it.
+    files = {
+        path for pattern in PYPROJECT["tool"]["sprawl"]["files"] for path in SOURCE.glob(pattern)
     }
+    allowed = {*sys.stdlib_module_names, *(name.replace("-", "_") for name in DEPENDENCIES)}
+    allowed |= {"cryptography", "opentelemetry"}
+    others = {}
+    for path in files:
+        module = str(path.relative_to(SOURCE).with_suffix(""))
+        # These import the frameworks and drivers that their users have, or the node for fixtures.
+        if module.startswith(("celery", "outbox", "tasks/django", "testing", "py")):
+            continue
+        for name in imports_of(path):
+            package, *parts = name.split(".")
+            candidates = [
+                candidate
+                for count in range(1, len(parts) + 1)
+                for stem in [SOURCE.joinpath(*parts[:count])]
+                for candidate in (stem.with_suffix(".py"), stem / "__init__.py")
+            ]
+            if package != "sprawl":
+                others.setdefault(module, set()).update({package} - allowed)
+            elif "_native" in parts or any(one.exists() and one not in files for one in candidates):
+                others.setdefault(module, set()).add("sprawl-node")
+    assert {module: " ".join(names) for module, names in others.items() if names} == {
+        "client/background": "uvloop",
+        "client/_gevent": "gevent",  # Imported only after gevent has patched the process.
+        "client/_record": "pydantic_core",  # Only Pydantic calls the method that imports it.
+        # Only a node calls the functions that import these.
+        "security/acls": "sprawl-node",
+        "security/local_addresses": "psutil",
+        # Their commands are in `NODE_COMMANDS`.
+        **{
+            f"cli/ctl/admin/{name}": "sprawl-node"
+            for name in ("backup", "bucket_commands", "mirror", "restore_options")
+        },
+    }
+
+
+@pytest.mark.medium
+def test_the_client_has_sprawlctl(node, client_only):
+    name = f"wheel-{uuid.uuid4().hex}"
+    assert client_only.run_script("sprawlctl", "--version") == f"sprawlctl {sprawl.__version__}"
+    # The help of the root imports every command.
+    assert "backup" in client_only.run_script("sprawlctl", "--help")
+    client_only.run_script("sprawlctl", "-n", node.url, "pub", name, "paid")
+    with Client(node.url) as client:
+        assert next(client.read(name)).text == "paid"
+
+
+@pytest.mark.long
+def test_sprawlctl_of_the_client_runs_the_commands_that_need_only_http(tmp_path, client_only):
+    long_key = "k" * (limits.KEY_BYTES_MAX + 1)
+    line = json.dumps({"key": long_key, "payload": "extended"}) + "\n"
+    with Node(tmp_path / "node", secure=True) as node:
+        commands = [
+            ("topic create orders --partitions 2", "orders"),
+            ("subscription create billing orders --from earliest", "billing"),
+            ("pub orders paid", "orders"),
+            ("sub orders --from earliest --count 1", "paid"),
+            ("pull billing --count 1 --ack", "paid"),
+            ("dlq redrive billing --dry-run -o json", '"would_redrive_messages":0'),
+            ("pub copies --ndjson", ""),
+            ("sub copies --from earliest --count 1 -o ndjson", long_key),
+            ("schedule create nightly orders tick --every 1h", "nightly"),
+            ("token create shop --publish orders", "sprawl_"),
+            ("token list", "publish=orders"),
+            (f"token create ops --admin --file {tmp_path}/auth", "sprawl_"),
+            ("cluster", "alive"),
+            ("tier status", "disk"),
+            ("mirror status", ""),
+            ("bench pub --duration 0.1s", "pub"),
+            ("health", ""),
+            ("context save test", "test"),
+        ]
+        variables = {"SPRAWL_URL": node.url, "SPRAWL_TOKEN": node.token, "HOME": str(tmp_path)}
+        for command, expected in commands:
+            assert expected in client_only.run_script(
+                "sprawlctl", *command.split(), stdin=line, **variables
+            )
+
+
+@pytest.mark.medium
+def test_sprawlctl_of_the_client_names_a_missing_package(client_only):
+    program = """
+import sys
+from sprawl.cli.ctl import main
+sys.stderr = sys.stdout
+for command in sys.argv[1:]:
+    assert main(command.split()) == 1
+"""
+    expected = dict.fromkeys(NODE_COMMANDS, "sprawl-node")
+    expected |= dict.fromkeys(CRYPTOGRAPHY_COMMANDS, "cryptography")
+    files = set(client_only.path.iterdir())
+    lines = client_only.python("-c", program, *expected).splitlines()
+    for (command, package), line in zip(expected.items(), lines, strict=True):
+        assert re.search(f"sprawlctl {command.split()[0]}.* needs the {package} package", line)
+    assert set(client_only.path.iterdir()) == files
 
 
 @pytest.mark.long
@@ -226,7 +351,7 @@ def stop():
     os.kill(os.getppid(), signal.SIGTERM)
 """)
     client_only.python("-c", "import shop; shop.stop.enqueue()")
-    assert run(client_only.path / "bin/sprawl-worker", "shop:app", cwd=client_only.path) == "ran"
+    assert client_only.run_script("sprawl-worker", "shop:app") == "ran"
 
 
 @pytest.mark.long
@@ -291,9 +416,14 @@ def test_both_distributions_install_and_uninstall_in_any_order(
         name = f"sprawl-{kind}"
         if name in installed:
             environment.pip("uninstall", "--yes", name)
+            # Both packages install the script, so pip has deleted it.
+            assert "sprawlctl" in environment.python("-m", "sprawl.cli.ctl", "--version")
+            (other,) = installed - {name}
+            environment.pip("install", "--force-reinstall", "--no-deps", wheels[other])
         else:
             environment.pip("install", wheels[name])
         installed ^= {name}
+        assert "sprawlctl" in environment.run_script("sprawlctl", "--version")
         assert environment.round_trip(node) == ("native" if "sprawl-node" in installed else "pure")
         if installed == {"sprawl-node"}:
             assert "1 passed" in environment.python("-m", "pytest", "test_app.py")

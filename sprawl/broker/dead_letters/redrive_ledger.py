@@ -2,18 +2,13 @@
 
 import hashlib
 import re
-from functools import lru_cache
 from typing import Final, Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from sprawl._native import parse_job_id
 from sprawl.broker.dead_letters.offset_set import OffsetSet
-from sprawl.broker.messages.lookup import format_message_id
-from sprawl.client._header_names import header_values
-from sprawl.client.job_ids import ids_of_letter
-from sprawl.client.message import Message
+from sprawl.client.dead_letter_filter import Selection
 
 Action = Literal["redrive", "purge"]
 State = Literal["running", "done", "cancelled", "failed"]
@@ -24,36 +19,6 @@ LATE_ACK: Final = "late_ack"
 # Ranges per outcome and partition. Beyond that, the outcomes in between become unknown.
 _OUTCOME_RANGES_MAX: Final = 1_024
 _HASH: Final = re.compile(r"sha256:[0-9a-f]{64}")
-
-
-class Selection(Struct, frozen=True, omit_defaults=True):
-    """The conditions that a dead letter must meet. ``ids`` are compared with ``ids_of_letter``."""
-
-    ids: frozenset[str] | None = None
-    topic: str | None = None
-    key: str | None = None
-    cause: str | None = None
-    headers: dict[str, str] = {}
-
-    def matches(self, letter: Message) -> bool:
-        """Return True if the dead letter meets every condition."""
-        headers = letter.headers
-        return (
-            (self.ids is None or not _with_broker_ids(self.ids).isdisjoint(ids_of_letter(letter)))
-            and self.topic in (None, headers.get("dead-letter-topic"))
-            and self.cause in (None, headers.get("dead-letter-cause"))
-            and (self.key is None or self.key.encode() == letter.key)
-            and all(
-                value in header_values(headers.items(), name)
-                for name, value in self.headers.items()
-            )
-        )
-
-
-@lru_cache(maxsize=16)
-def _with_broker_ids(ids: frozenset[str]) -> frozenset[str]:
-    """Add the broker id of each SQS ``MessageId``."""
-    return ids.union(map(format_message_id, filter(None, map(parse_job_id, ids))))
 
 
 class TaskSpec(Struct, frozen=True):

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from sprawl._native import slot_of, topic_id_parse
-from sprawl.broker.dead_letters.redrive_ledger import Selection, TaskSpec
+from sprawl.broker.dead_letters.redrive_ledger import TaskSpec
 from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.model import Count, Effects, Subject
 from sprawl.broker.effects.partitions import preview_changes
@@ -18,6 +18,7 @@ from sprawl.broker.operations.requests.transactions import TransactionDescriptio
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic
+from sprawl.client.dead_letter_filter import Selection
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.delivery.transactions.records import TopicPartition

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 import click
 
+import sprawl
 from sprawl.cli.ctl.arguments import normalize_arguments
 from sprawl.cli.ctl.command_lookup import RootGroup, resolve
 from sprawl.cli.ctl.common import exits
@@ -14,13 +15,25 @@ from sprawl.cli.ctl.common.output import print_stderr
 from sprawl.errors import SprawlError
 
 
+def _print_version(context: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    # click's own option needs the name of one distribution, and two of them install this command.
+    if is_given and not context.resilient_parsing:
+        click.echo(f"sprawlctl {sprawl.__version__}")
+        context.exit()
+
+
 @click.group(
     cls=RootGroup,
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog="Options may appear before or after the command.",
 )
-@click.version_option(
-    package_name="sprawl-node", prog_name="sprawlctl", message="%(prog)s %(version)s"
+@click.option(
+    "--version",
+    is_flag=True,
+    expose_value=False,
+    is_eager=True,
+    callback=_print_version,
+    help="Show the version and exit.",
 )
 def root() -> None:
     """Publish and consume messages, and manage Sprawl clusters."""

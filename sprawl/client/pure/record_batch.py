@@ -24,7 +24,7 @@ from sprawl.client.validation import check_payload, metadata_size
 from sprawl.errors import TooLarge, error_for
 
 _Header = tuple[bytes, bytes]
-_Record = tuple[bytes | None, bytes | None, Sequence[_Header] | None, int]
+_Record = tuple[bytes | None, bytes | None, Sequence[tuple[bytes, bytes | None]] | None, int]
 _NullHeaders = dict[int, tuple[int, ...]]
 _Decoded = tuple[
     int, int, bytes | None, bytes | None, list[_Header], int | None, str | None, str | None
@@ -42,12 +42,16 @@ _CONTENT_TYPES: Final = {code: text for text, code in CONTENT_TYPE_CODES.items()
 
 
 def encode_batch(
-    records: Iterable[_Record], codec: int = 0, producer: tuple[int, int, int] | None = None
+    records: Iterable[_Record],
+    codec: int = 0,
+    producer: tuple[int, int, int] | None = None,
+    *,
+    is_extended: bool = False,
 ) -> bytes:
     """Encode (key, value, headers, timestamp_ms) tuples as one batch.
 
     ``producer`` is (id, epoch, first sequence). Records stay uncompressed if they do not shrink or
-    would exceed the broker's compression ratio limit.
+    would exceed the broker's compression ratio limit. ``is_extended`` lifts the limit on keys.
     """
     rows = list(records)
     if not rows:
@@ -55,7 +59,7 @@ def encode_batch(
     if len(rows) > limits.BATCH_RECORDS_MAX:
         raise TooLarge(f"{len(rows)} records exceed the limit of {limits.BATCH_RECORDS_MAX}")
     first_ms, latest_ms = rows[0][3], max(row[3] for row in rows)
-    body = _encode_records(rows, first_ms)
+    body = _encode_records(rows, first_ms, is_extended=is_extended)
     if codec:
         packed = compress(codec, body)
         if len(packed) < len(body) <= len(packed) * limits.INFLATED_RATIO_MAX:
@@ -76,13 +80,13 @@ def encode_batch(
     )
 
 
-def _encode_records(records: list[_Record], first_ms: int) -> bytes:
+def _encode_records(records: list[_Record], first_ms: int, *, is_extended: bool) -> bytes:
     body = bytearray()
     body_bytes_max = (
         limits.BATCH_BYTES_MAX - _HEADER_THROUGH_CRC_STRUCT.size - _HEADER_AFTER_CRC_STRUCT.size
     )
     for index, (key, value, headers, timestamp_ms) in enumerate(records):
-        if key:
+        if key and not is_extended:
             metadata_size(key, None)
         if value:
             check_payload(value)

@@ -9,11 +9,12 @@ import msgspec
 import orjson
 
 from sprawl._native import Engine, cursor_decode
-from sprawl.broker.dead_letters.redrive_ledger import Action, Selection, TaskSpec
+from sprawl.broker.dead_letters.redrive_ledger import Action, TaskSpec
 from sprawl.broker.effects.confirmation import confirmed_offsets, replaced_error
 from sprawl.broker.effects.messages import confirmed_dead_letters, preview_dead_letter_purge
 from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
+from sprawl.client.dead_letter_filter import Selection
 from sprawl.client.http import Request
 from sprawl.client.job_ids import TASK_HEADER
 from sprawl.delivery.subscriptions.live import LiveSubscription

@@ -4,6 +4,7 @@ import asyncio
 import base64
 import inspect
 import sys
+import uuid
 
 import google_crc32c
 import pytest
@@ -17,6 +18,7 @@ from sprawl.client import Producer
 from sprawl.client.codec import CODECS, headers_of
 from sprawl.client.message import Receipt
 from sprawl.client.pure import collect, compression, cursor, record_batch
+from sprawl.client.sqs_ids import broker_id_of
 from sprawl.errors import Closed, InvalidRequest, SprawlError
 
 U64 = st.integers(0, 2**64 - 1)
@@ -163,6 +165,24 @@ def test_corrupt_cursors_have_the_same_outcome(count):
         cases.append(base64.urlsafe_b64encode(data + checksum).decode().rstrip("="))
     for case in cases:
         assert outcome(cursor.cursor_decode, case) == outcome(_native.cursor_decode, case), case
+
+
+@given(st.integers(0, 2**122 - 1))
+def test_sqs_message_ids_decode_alike(bits):
+    decoded = []
+    for checksum in range(64):
+        text = str(uuid.UUID(int=bits << 6 | checksum, version=8))
+        position = _native.parse_job_id(text)
+        expected = position and "{}-{}-{}".format(_native.topic_id_text(position[0]), *position[1:])
+        assert broker_id_of(text) == broker_id_of(text.upper()) == expected
+        decoded.append(expected)
+    assert decoded.count(None) == 63
+
+
+def test_an_extended_batch_may_have_a_long_key():
+    records = [(b"k" * (limits.KEY_BYTES_MAX + 1), b"v", [(b"name", None)], 1)]
+    encoded = record_batch.encode_batch(records, is_extended=True)
+    assert encoded == _native.encode_batch(records, is_extended=True)
 
 
 def test_publish_nowait_has_the_same_parameters():

@@ -19,6 +19,7 @@ from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.exits import CommandExit
 from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.packages import needs_node
 from sprawl.errors import DiskFailed
 from sprawl.system.clock import SystemClock
 
@@ -42,6 +43,7 @@ def backup() -> None:
 
 
 @backup.command("create")
+@needs_node
 @_directory_argument
 @click.option(
     "--base",
@@ -100,6 +102,7 @@ def create(
 
 
 @backup.command("verify")
+@needs_node
 @_directory_argument
 @quiet_option
 @output_option
@@ -121,6 +124,7 @@ def verify(directory: Path, quiet: bool, output: str) -> None:
 
 
 @backup.command("restore")
+@needs_node
 @_directory_argument
 @restore_options
 @bucket_options

@@ -4,7 +4,6 @@ Modules that need confluent-kafka are imported after ``_open_cluster`` has check
 """
 
 import gc
-import importlib.util
 import re
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, aclosing, closing
@@ -24,12 +23,13 @@ from sprawl.cli.ctl.common.options import (
     output_option,
     yes_options,
 )
+from sprawl.cli.ctl.common.packages import require_mirror_extra
 from sprawl.cli.ctl.common.previews import Preview, preview, print_previews
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
 from sprawl.client.topics import TopicDetails
 from sprawl.client.urls import path_segment
-from sprawl.errors import InvalidRequest, NotFound
+from sprawl.errors import NotFound
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target, is_promoted
@@ -482,10 +482,7 @@ async def _find_unpromoted(target: Target, names: list[str]) -> list[str]:
 
 
 def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> KafkaCluster:
-    if importlib.util.find_spec("confluent_kafka") is None:
-        raise InvalidRequest(
-            "this command needs the mirror extra: run pip install 'confluent-kafka>=2.15,<3'"
-        )
+    require_mirror_extra()
     from sprawl.mirror.client_properties import load_client_config
     from sprawl.mirror.consumer import create_consumer
     from sprawl.mirror.kafka_cluster import KafkaCluster

@@ -20,6 +20,7 @@ from sprawl.cli.ctl.common.options import (
     nodes_option,
     output_option,
 )
+from sprawl.cli.ctl.common.packages import needs_node
 from sprawl.cli.ctl.common.responses import list_field, query_nodes
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.common.transaction_names import with_transaction_names
@@ -126,6 +127,7 @@ def fork(nodes: tuple[str, ...], output: str) -> None:
 
 
 @tier.command("accept-empty-bucket")
+@needs_node
 @click.option(
     "--path",
     required=True,
@@ -151,6 +153,7 @@ def accept_empty_bucket(path: str, bind_port: int, output: str, **bucket: Any) -
 
 
 @tier.command("verify")
+@needs_node
 @source_options
 @output_option
 def verify(output: str, **bucket: Any) -> None:
@@ -161,6 +164,7 @@ def verify(output: str, **bucket: Any) -> None:
 
 
 @tier.command("restore")
+@needs_node
 @source_options
 @restore_options
 @click.option(
@@ -218,6 +222,7 @@ def restore(
 
 
 @tier.command("query")
+@needs_node
 @click.argument("sql")
 @source_options
 @click.option("--skip-damaged", is_flag=True, help="Omit and report missing segments.")

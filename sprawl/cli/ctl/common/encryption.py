@@ -7,6 +7,7 @@ from typing import Any, Final
 import click
 
 from sprawl.cli.ctl.common import exits, output
+from sprawl.cli.ctl.common.packages import require_cryptography
 from sprawl.client import Message
 from sprawl.client.encryption import Encryption
 from sprawl.client.message import ENVELOPE_MAGIC
@@ -31,7 +32,9 @@ def encrypt_option(command: Callable[..., None]) -> Callable[..., None]:
     """Add ``--encrypt-to``, passed to the command as ``encryption``."""
     return _encrypt_to(
         "encryption",
-        callback=lambda _context, _option, files: Encryption(recipients=files) if files else None,
+        callback=lambda _context, _option, files: (
+            _create_encryption(recipients=files) if files else None
+        ),
     )(command)
 
 
@@ -46,7 +49,9 @@ def decrypt_options(command: Callable[..., None]) -> Callable[..., None]:
     def with_keys(*, decrypt_with: tuple[str, ...], allow_plaintext: bool, **options: Any) -> None:
         encryption = None
         if decrypt_with:
-            encryption = Encryption(private_keys=decrypt_with, allow_plaintext=allow_plaintext)
+            encryption = _create_encryption(
+                private_keys=decrypt_with, allow_plaintext=allow_plaintext
+            )
         command(encryption=encryption, **options)
 
     return with_keys
@@ -65,7 +70,7 @@ def encrypt_and_decrypt_options(command: Callable[..., None]) -> Callable[..., N
             raise click.UsageError("give both --encrypt-to and --decrypt-with, or neither")
         encryption = None
         if encrypt_to:
-            encryption = Encryption(recipients=encrypt_to, private_keys=decrypt_with)
+            encryption = _create_encryption(recipients=encrypt_to, private_keys=decrypt_with)
         command(encryption=encryption, **options)
 
     return with_keys
@@ -102,3 +107,8 @@ class MessageDecoder:
             self.status = exits.FAILED
             return error
         return message
+
+
+def _create_encryption(**keys: Any) -> Encryption:
+    require_cryptography()
+    return Encryption(**keys)

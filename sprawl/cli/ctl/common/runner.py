@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
-    """Run ``work``, on uvloop if ``fast``. Raise CommandExit for a nonzero status."""
+    """Run ``work``, on uvloop if ``fast`` and it is installed. Raise CommandExit for a nonzero status."""
     # Commands report failed publishes themselves.
     logging.getLogger("sprawl.client.producer").addHandler(logging.NullHandler())
     # A command reports an unreachable node within seconds.
@@ -32,9 +32,9 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
     context.run(DEFAULT_TRIES_MAX.set, TRIES_MAX)
     factory = None
     if fast:
-        import uvloop
+        from sprawl.client.background import new_event_loop
 
-        factory = uvloop.new_event_loop
+        factory = new_event_loop
     try:
         with asyncio.Runner(loop_factory=factory) as runner:
             runner.get_loop().add_signal_handler(signal.SIGTERM, _terminate)

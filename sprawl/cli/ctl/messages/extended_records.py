@@ -11,8 +11,8 @@ from urllib.parse import quote
 
 from msgspec import UNSET
 
-from sprawl._native import encode_batch
 from sprawl.client import Client, Outgoing, Receipt
+from sprawl.client.backend import encode_batch
 from sprawl.client.codec import RepeatedHeaders, headers_of
 from sprawl.client.delay import DELAY_HEADER, DELAY_PREFIXES
 from sprawl.client.http import Request

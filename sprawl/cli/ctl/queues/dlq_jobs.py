@@ -21,6 +21,7 @@ from sprawl.cli.ctl.common.previews import (
 from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
+from sprawl.client.dead_letter_filter import Selection
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
 from sprawl.client.job_ids import TASK_HEADER, ids_of_letter
 from sprawl.client.subscriptions import path_of
@@ -170,9 +171,6 @@ async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> 
 
 
 async def _count_matching_dead_letters(letters: DeadLetters, options: dict[str, Any]) -> int:
-    # Imported late, because only previews need the server's filter.
-    from sprawl.broker.dead_letters.redrive_ledger import Selection
-
     selection, count = msgspec.convert(options, prepared(Selection)), 0
     async for letter in letters.list():
         count += selection.matches(letter)

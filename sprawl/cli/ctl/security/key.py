@@ -14,6 +14,7 @@ import click
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import output_option
+from sprawl.cli.ctl.common.packages import require_cryptography
 from sprawl.system import portable
 from sprawl.system.atomic_files import write_atomically
 from sprawl.util.text import clean_path
@@ -29,6 +30,7 @@ def key() -> None:
 @output_option
 def generate(name: str, output: str) -> None:
     """Write a new private key to NAME.key and its public key to NAME.pub."""
+    require_cryptography()
     with _locked_paths(name) as (private, public):
         for path in (private, public):
             if os.path.lexists(path):
@@ -48,6 +50,7 @@ def rotate(name: str, output: str) -> None:
     Previous private keys are kept, so stored messages stay readable. Deploy NAME.key to consumers
     before you deploy NAME.pub to publishers.
     """
+    require_cryptography()
     from sprawl.client.keys import load_private_keys, load_public_keys, to_pem
 
     with _locked_paths(name) as (private, public):
@@ -66,6 +69,7 @@ def rotate(name: str, output: str) -> None:
 @output_option
 def show(file: str, output: str) -> None:
     """List the ids of the keys in FILE."""
+    require_cryptography()
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PublicKey
 
     from sprawl.client.keys import key_id, load_keys

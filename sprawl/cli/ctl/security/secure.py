@@ -10,6 +10,7 @@ from typing import Final
 
 import click
 
+from sprawl.cli.ctl.common.packages import require_cryptography
 from sprawl.util.text import clean_path, clean_value
 
 _PORT_RANGE: Final = click.IntRange(1, 65_535)
@@ -121,6 +122,7 @@ def init(
     use the cluster.
     """
     # Imported late, because the cryptography package is slow to load.
+    require_cryptography()
     from sprawl.cli.ctl.security.secure_files import Layout, plan_nodes, write_cluster
 
     if not str(directory).isprintable():
@@ -173,6 +175,7 @@ def add_node(
     DIRECTORY is the one that `secure init` wrote, including ca.key. The other nodes' certificates
     are renewed too, because each lists every host, and the node's URL is added to admin.env.
     """
+    require_cryptography()
     from sprawl.cli.ctl.security import secure_files
 
     with _file_errors(directory):
@@ -192,6 +195,7 @@ def remove_node(directory: Path, node_id: str) -> None:
     Run it after `cluster remove`. It removes the node's URL from admin.env, and moves its directory
     to DIRECTORY/removed. The node's certificate is not revoked.
     """
+    require_cryptography()
     from sprawl.cli.ctl.security import secure_files
 
     with _file_errors(directory):
@@ -208,6 +212,7 @@ def renew(directory: Path, days: int) -> None:
 
     Keys and names stay the same. A node loads its new tls.crt without a restart.
     """
+    require_cryptography()
     from sprawl.cli.ctl.security.secure_files import renew_certificates
 
     with _file_errors(directory):
