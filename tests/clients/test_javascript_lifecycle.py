@@ -19,6 +19,7 @@ from sprawl.testing import Node
         pytest.param("failures", marks=pytest.mark.medium),
         pytest.param("final-failure", marks=pytest.mark.medium),
         pytest.param("stopping", marks=pytest.mark.medium),
+        pytest.param("transport", marks=pytest.mark.medium),
         pytest.param("keys", marks=pytest.mark.medium),
         pytest.param("tasks", marks=pytest.mark.medium),
         pytest.param("steps", marks=pytest.mark.medium),

@@ -1,86 +1,46 @@
-import * as http from "node:http";
-import * as https from "node:https";
+/**
+ * The transport of Node.js. It speaks HTTP/1.1 on plain sockets, because `node:http` takes about as
+ * much CPU time for a job as the rest of the client, and `fetch` takes more.
+ */
+import { setImmediate } from "node:timers/promises";
+import type { SecureContext } from "node:tls";
 
 import { EnvironmentProxy } from "./environment-proxy.js";
-import { StaleSockets } from "./stale-sockets.js";
-import { agentFactory } from "./tls-files.js";
+import { ConnectionPool } from "./http/connection-pool.js";
+import type { Dialer, Request } from "./http/connection.js";
+import { plainDialer, tlsDialer, tunnelDialer } from "./http/dialers.js";
+import { contextSource } from "./tls-files.js";
 import type { TlsOptions } from "./tls-files.js";
-import type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./transport.js";
+import type { BinaryHttpRequest, HttpResponse, Transport } from "./transport.js";
 
-// Shorter than a node's keep-alive of 75 s.
-const IDLE_MS_MAX = 60_000;
-
-/** The connections of one protocol, either direct or through a proxy. */
-interface Route {
-  agent: http.Agent;
-  staleSockets: StaleSockets;
-}
-
-function createRoute(createAgent: (options: http.AgentOptions) => http.Agent): Route {
-  const agent = createAgent({ keepAlive: true, timeout: IDLE_MS_MAX });
-  return { agent, staleSockets: new StaleSockets(agent, createAgent({ keepAlive: false })) };
-}
-
-function passText(response: http.IncomingMessage, onText: (text: string) => void): void {
-  response.setEncoding("utf8").on("data", (text: string) => {
-    try {
-      onText(text);
-    } catch (error) {
-      response.destroy(error as Error);
-    }
-  });
-}
-
-/** The transport of Node.js, where `node:http` takes less CPU time per request than `fetch`. */
 export class NodeTransport implements Transport {
   readonly isBuiltIn = true;
   readonly #proxy = new EnvironmentProxy();
-  readonly #createHttpsAgent: ReturnType<typeof agentFactory>;
-  readonly #http: Route;
-  readonly #https: Route;
-  #proxied?: Route;
+  readonly #currentContext: () => SecureContext;
+  readonly #poolsByOrigin = new Map<string, ConnectionPool>();
+  #closesCount = 0;
 
   constructor(tls: TlsOptions = {}) {
-    this.#createHttpsAgent = agentFactory(tls);
-    this.#http = createRoute((options) => new http.Agent(options));
-    this.#https = createRoute(this.#createHttpsAgent);
+    this.#currentContext = contextSource(tls);
   }
 
   usesProxy(url: string): boolean {
     return this.#proxy.isUsedFor(url);
   }
 
-  send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {
-    const { method, url, headers, body, timeoutMs, signal, staleCheck, onText } = given;
-    return new Promise((resolve, reject) => {
-      const isTls = url.startsWith("https:");
-      const { agent, staleSockets } = isTls ? this.#selectHttpsRoute(url) : this.#http;
-      const options = { method, headers, signal, agent };
-      const fail = (error: Error) => {
-        clearTimeout(timer);
-        reject(error);
-      };
-      const request = (isTls ? https : http).request(url, options, (response) => {
-        const chunks: Buffer[] = [];
-        if (onText && response.statusCode === 200) passText(response, onText);
-        else response.on("data", (chunk: Buffer) => chunks.push(chunk));
-        response.on("error", fail);
-        response.on("end", () => {
-          clearTimeout(timer);
-          resolve({
-            status: response.statusCode ?? 0,
-            retryAfter: response.headers["retry-after"],
-            date: response.headers.date,
-            body: Buffer.concat(chunks).toString(),
-          });
-        });
-      });
-      const timeout = () => request.destroy(new Error(`no response within ${timeoutMs} ms`));
-      const timer = setTimeout(timeout, timeoutMs);
-      request.on("error", fail);
-      if (staleCheck) staleSockets.watch(request, body?.length ?? 0, staleCheck);
-      request.end(body);
-    });
+  async send(request: Request): Promise<HttpResponse> {
+    if (!request.staleCheck) {
+      // The request may not be resent, so it must not get a connection that the server has closed.
+      const closesCount = this.#closesCount;
+      await pollSockets();
+      if (this.#closesCount !== closesCount) throw new Error("the transport was closed");
+    }
+    request.signal?.throwIfAborted();
+    const url = new URL(request.url);
+    const { origin } = url;
+    let pool = this.#poolsByOrigin.get(origin);
+    if (!pool) this.#poolsByOrigin.set(origin, (pool = new ConnectionPool(this.#dialerFor(url))));
+    return await pool.send(request, url);
   }
 
   sendBinary(request: BinaryHttpRequest): Promise<HttpResponse> {
@@ -88,17 +48,19 @@ export class NodeTransport implements Transport {
   }
 
   close(): void {
-    for (const route of [this.#http, this.#https, this.#proxied]) {
-      route?.agent.destroy();
-      route?.staleSockets.close();
-    }
+    this.#closesCount++;
+    for (const pool of this.#poolsByOrigin.values()) pool.close();
   }
 
-  #selectHttpsRoute(url: string): Route {
-    if (!this.usesProxy(url)) return this.#https;
-    this.#proxied ??= createRoute((options) =>
-      this.#createHttpsAgent({ ...options, proxyEnv: this.#proxy.agentVariables() }),
-    );
-    return this.#proxied;
+  #dialerFor(url: URL): Dialer {
+    if (url.protocol !== "https:") return plainDialer(url);
+    if (!this.usesProxy(url.href)) return tlsDialer(url, this.#currentContext);
+    return tunnelDialer(url, this.#currentContext, this.#proxy.agentVariables());
   }
+}
+
+/** Waits until the event loop has polled for input. The first immediate may run before it does. */
+async function pollSockets(): Promise<void> {
+  await setImmediate();
+  await setImmediate();
 }

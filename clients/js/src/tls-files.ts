@@ -1,5 +1,4 @@
 import { readFileSync } from "node:fs";
-import * as https from "node:https";
 import { resolve } from "node:path";
 import { createSecureContext } from "node:tls";
 import type { SecureContext } from "node:tls";
@@ -68,25 +67,12 @@ class TlsFiles {
   }
 }
 
-/** An agent that gives each new connection the current contents of the TLS files. */
-class ReloadingAgent extends https.Agent {
-  constructor(
-    options: https.AgentOptions,
-    readonly files: TlsFiles,
-  ) {
-    // A resumed session would keep the identity of the previous certificate.
-    super({ ...options, maxCachedSessions: 0 });
+/** Returns the source of each new connection's TLS context. Throws if a file is unusable. */
+export function contextSource(tls: TlsOptions): () => SecureContext {
+  if (tls.caFile || tls.certFile || tls.keyFile) {
+    const files = new TlsFiles(tls);
+    return () => files.currentContext();
   }
-
-  override createConnection(...[options, callback]: Parameters<https.Agent["createConnection"]>) {
-    const secure = { ...options, secureContext: this.files.currentContext() };
-    return super.createConnection(secure, callback);
-  }
-}
-
-/** Returns a function that creates agents with these TLS options. Throws if a file is unusable. */
-export function agentFactory(tls: TlsOptions): (options: https.AgentOptions) => https.Agent {
-  if (!(tls.caFile || tls.certFile || tls.keyFile)) return (options) => new https.Agent({ ...options, ...tls });
-  const files = new TlsFiles(tls);
-  return (options) => new ReloadingAgent({ ...options, ...tls }, files);
+  let context: SecureContext | undefined;
+  return () => (context ??= createSecureContext(tls));
 }
