@@ -6,8 +6,8 @@ three write to the ``client_socket``. Below it, ``port`` and ``watches`` call ba
 ``callbacks``. The ``.pxd`` files keep calls between these modules at the C level, and
 ``interfaces`` describes the Python objects that they call.
 
-``consumers`` drives the native queues of pulls and acks, and ``replies`` passes the replies in acks
-to their requesters.
+``socket_read`` sends a topic's messages to a WebSocket. ``consumers`` drives the native queues of
+pulls and acks, and ``replies`` passes the replies in acks to their requesters.
 
 ``link`` reads and writes peer connections, and ``streams`` multiplexes forwarded connections over
 them. ``collect`` is the client's producer fast path. ``kafka_codec`` decodes and encodes the Kafka

@@ -20,6 +20,7 @@ import orjson
 
 from sprawl._hot.interfaces import Guard
 from sprawl._hot.listener import Listener
+from sprawl._hot.socket_read import SocketRead
 from sprawl._native import Credit, Engine, Reader
 from sprawl.client.http import Connection, Request, Response
 from sprawl.edge.request.consumer_requests import grant_credit, parse_command
@@ -30,16 +31,12 @@ from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
 from sprawl.limits import PENDING_INPUT_BYTES_MAX, WRITE_BUFFER_BYTES_MAX
 from sprawl.security.rights import require_publish
 
-_PULL_BYTES_MAX: Final = 256 * 1024
-_PULL_MESSAGES_MAX: Final = 1_000
 _NDJSON_HEADERS: Final = (("Content-Type", "application/x-ndjson"),)
 _SUBSCRIPTION_COMMANDS: Final = frozenset({"ack", "nack", "extend", "term"})
 _PROBLEM: Final = b'"code":'
 _NOT_FOUND: Final = b'"code":"topic_not_found"'
 _BUSY: Final = b'"code":"busy"'
 _HTTP_OK: Final = 200
-_NORMAL_CLOSURE: Final = 1000
-_INTERNAL_ERROR: Final = 1011
 _TRY_AGAIN_LATER: Final = 1013
 # Approximate memory used by a queued response.
 _QUEUED_RESPONSE_BYTES: Final = 512
@@ -71,9 +68,7 @@ class TopicSocket:
         self._call_soon = call_soon
         self._now_ns = now_ns
         self._credit = Credit()
-        # Bytes per message that the proxy strips, and that therefore cost no credit.
-        self._is_delivery_scheduled = False
-        self._is_reading_disk = False
+        self._deliver_batch: Callable[[], None] = lambda: None
         # Responses that wait for durability, each with its commit sequence, and the sequences that
         # were reached out of order.
         self._unsynced_responses: deque[tuple[int, bytes]] = deque()
@@ -104,6 +99,14 @@ class TopicSocket:
         self._socket = socket
         if socket.is_forwarded:
             self._reader.label()
+        self._deliver_batch = SocketRead(
+            socket,
+            self._reader,
+            self._credit,
+            fetch=self._watcher.fetch,
+            call_soon=self._call_soon,
+            now_ns=self._now_ns,
+        ).deliver
         self._watcher.watch(self._reader, self._deliver_batch)
 
     def text(self, message: bytes) -> None:
@@ -282,44 +285,3 @@ class TopicSocket:
             self._unsynced_bytes -= len(text)
             self.socket.send_text(text)
         self._synced_sequences.intersection_update(due for due, _ in self._unsynced_responses)
-
-    def _deliver_batch(self) -> None:
-        """Send one batch within the client's flow-control credit, and schedule the next."""
-        socket = self.socket
-        messages, size = self._credit.left()
-        if min(messages, size) <= 0:
-            return
-        if socket.is_paused or not socket.is_open or self._is_reading_disk:
-            return
-        reader = self._reader
-        messages_max = min(_PULL_MESSAGES_MAX, messages)
-        bytes_max = min(_PULL_BYTES_MAX, size)
-        frames = reader.pull(bytes_max, messages_max, self._now_ns())
-        if frames is not None:
-            self._credit.spend(reader.messages, len(frames) - reader.label_bytes)
-            socket.send_frames(frames)
-        if reader.ended:
-            socket.close(_NORMAL_CLOSURE, "end of stream")
-        elif frames is None and reader.more:
-            # Either every message examined was filtered out, or the next ones are on disk.
-            self._is_reading_disk = self._watcher.fetch(reader, self._on_disk_read)
-            if not self._is_reading_disk:
-                self._schedule_delivery()
-        elif reader.more:
-            self._schedule_delivery()
-
-    def _on_disk_read(self, succeeded: bool) -> None:
-        self._is_reading_disk = False
-        if succeeded:
-            self._deliver_batch()
-        else:
-            self.socket.close(_INTERNAL_ERROR, "the disk cannot be read now")
-
-    def _schedule_delivery(self) -> None:
-        if not self._is_delivery_scheduled:
-            self._is_delivery_scheduled = True
-            self._call_soon(self._run_scheduled)
-
-    def _run_scheduled(self) -> None:
-        self._is_delivery_scheduled = False
-        self._deliver_batch()

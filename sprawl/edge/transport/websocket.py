@@ -105,6 +105,8 @@ class WebSocket:
         on_closed: Callable[[WebSocket], object] | None = None,
         budget: InputBudget | None = None,
     ) -> None:
+        self.direct_write: Callable[[bytes], None] | None = None
+        """A faster ``send_frames``. It is None while the socket is closed, paused or buffering."""
         self._input_budget = budget or InputBudget()
         self._buffered_bytes = 0
         # Input since the last ``keep_alive``, and whether a large message was incomplete then.
@@ -183,7 +185,7 @@ class WebSocket:
                 return
         # Keep reading while closing: the client's close frame completes the handshake.
         self._has_received = True
-        self._is_processing_input = True
+        self._is_processing_input, self.direct_write = True, None
         rest, due_s = memoryview(data), time.monotonic() + _TIME_SLICE_S
         step = _COMPRESSED_STEP_BYTES if self._protocol.extensions else _STEP_BYTES
         while rest:
@@ -224,11 +226,12 @@ class WebSocket:
 
     def write_paused(self) -> None:
         """Record that the write buffer is full."""
-        self._is_write_paused = True
+        self._is_write_paused, self.direct_write = True, None
 
     def write_resumed(self) -> None:
         """Tell the application that the write buffer has drained."""
         self._is_write_paused = False
+        self._update_direct_write()
         if self.is_open:
             self._application.writable()
 
@@ -324,11 +327,17 @@ class WebSocket:
         pending = self._protocol.data_to_send()
         if data := b"".join(pending):
             self._connection.write(data)
+        self._update_direct_write()
         if b"" in pending:
             self._discard_input()
             self._connection.close()
         if self._protocol.state in (State.CLOSING, State.CLOSED):
             self._end()
+
+    def _update_direct_write(self) -> None:
+        is_buffering = self._is_processing_input or self._protocol.writes
+        is_ready = self.is_open and not (self._is_write_paused or is_buffering)
+        self.direct_write = self._connection.write if is_ready else None
 
     def _update_input_budget(self, buffered_bytes: int) -> None:
         self._input_budget.left_bytes += self._buffered_bytes - buffered_bytes
@@ -342,7 +351,7 @@ class WebSocket:
 
     def _end(self) -> None:
         if not self._has_ended:
-            self._has_ended = True
+            self._has_ended, self.direct_write = True, None
             self._application.ended()
 
 
