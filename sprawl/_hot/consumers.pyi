@@ -110,6 +110,9 @@ class Queue:
         With ``has_shards``, the owner takes each turn of a pull.
         """
 
+    def note_awaited(self) -> None:
+        """Store results at once for some seconds, because a request at any node may wait for one."""
+
     def wake(self) -> None:
         """Serve the waiters, because messages may be available."""
 

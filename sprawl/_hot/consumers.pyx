@@ -36,6 +36,8 @@ cdef double TIMER_SLACK_S = 0.001
 cdef Py_ssize_t KEPT_BODY_BYTES_MAX = 1024
 # The responses of the queues that one native call wakes are all in memory until it returns.
 cdef Py_ssize_t QUEUES_PER_WAKE = 32
+# If a job ends later than this after its lookup, deferring its result adds at most about 1% to the wait.
+cdef long long AWAITED_NS = 10 * <long long>SECOND_NS
 
 
 cdef class QueueDriver:
@@ -206,6 +208,7 @@ cdef class Queue:
     cdef readonly object id
     cdef public long long touched_ns
     cdef object watch_target
+    cdef long long awaited_until_ns
 
     def __init__(self, QueueDriver driver not None, owner):
         self.driver = driver
@@ -219,9 +222,8 @@ cdef class Queue:
             self.driver.busy.add(self.owner)
             if payload and self.driver.on_activity is not None:
                 self.driver.on_activity()
-            if payload and not self.driver.is_write_due and self.is_awaited():
-                # A deferred ack would delay the job's result.
-                self.driver.flush_soon()
+            if payload and self.is_awaited():
+                self.store_results_soon()
         elif kind == WATCH:
             if self.watch_target is not None:
                 (self.driver.watcher.resume if payload else self.driver.watcher.suspend)(self.watch_target)
@@ -243,7 +245,23 @@ cdef class Queue:
 
     cdef bint is_awaited(self) except -1:
         replies = self.driver.replies
-        return replies is not None and self.owner.name in replies.waiters.histories
+        if replies is not None and self.owner.name in replies.waiters.histories:
+            return True
+        return self.touched_ns < self.awaited_until_ns
+
+    cdef int store_results_soon(self) except -1:
+        """Store the acks and their history now. Both otherwise wait for others to share their writes.
+
+        With replicas, the history is a write of its own, which would wait for the next maintenance tick.
+        """
+        if not self.driver.is_write_due:
+            self.driver.flush_soon()
+        if "history" in self.owner.native.waiting_destinations():
+            self.owner.on_nacked(self.owner)
+        return 0
+
+    def note_awaited(self):
+        self.awaited_until_ns = self.driver.now_ns() + AWAITED_NS
 
     cdef Request add_request(self, object request_id):
         cdef Request request = Request.__new__(Request)

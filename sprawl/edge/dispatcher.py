@@ -55,6 +55,8 @@ SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 ServeSqs = Callable[[Connection, Any], None]
 """Handles a request of the SQS API, which it gets as a ``sprawl._native.Request``."""
 
+# Load balancers and waiting workers request these every second or so, also from an idle node.
+_PROBE_PATHS: Final = frozenset({"/healthz", "/ready"})
 _TOPIC_MESSAGES_PATH: Final = re.compile(r"/v1/topics/([^/]+)/messages")
 _PULL_PATH: Final = re.compile(r"/v1/subscriptions/([^/:]+):pull")
 _BINARY_TYPE: Final = "application/x-sprawl-batch"
@@ -134,7 +136,7 @@ class Dispatcher:
         elif request.has_remote_owner:
             self._direct_path.handle(protocol, request)
         elif self._is_health_port or not self._transaction_fast_path.handle(protocol, request):
-            if self._watcher is not None:
+            if self._watcher is not None and request.path not in _PROBE_PATHS:
                 self._watcher.note_activity()
             self._runner.request(protocol, request)
 

@@ -20,6 +20,8 @@ _MESSAGES: Final = "/v1/topics/orders/messages"
 _SUBSCRIPTION: Final = "/v1/subscriptions/orders"
 """Its name puts its owner in the slot of the topic's partition."""
 _STALL_S: Final = 2
+_COMMITS: Final = "sprawl_disk_commits_total"
+_TICKS: Final = 'sprawl_background_job_runs_total{name="edge.tick"}'
 
 
 class _Queue:
@@ -70,9 +72,9 @@ class _Queue:
         self.deployment.stop(self.node, is_graceful=False)
         self.deployment.start_stopped()
 
-    def commits_count(self) -> int:
+    def metric(self, series: str) -> int:
         text = httpx.get(f"{self.node.url}/metrics", headers={"Accept": "text/plain"}).text
-        return int(re.findall(r"^sprawl_disk_commits_total (\d+)", text, re.MULTILINE)[0])
+        return int(re.findall(rf"^{re.escape(series)} (\d+)", text, re.MULTILINE)[0])
 
 
 def _response(connection: HTTPConnection) -> dict[str, Any]:
@@ -84,24 +86,30 @@ def _response(connection: HTTPConnection) -> dict[str, Any]:
 def job_takes_one_commit(nodes: SimulatedNodes, _: Path, *, count: int, **options: object) -> None:
     """A publish, its lease and the previous job's ack share a commit."""
     queue, jobs_count, acks = _Queue(nodes, count, **options), 50, {}
-    before = queue.commits_count()
+    before = queue.metric(_COMMITS)
     for number in range(jobs_count):
         pull, publish = queue.pull(str(number), **acks), queue.publish()
         response = _response(pull)
         assert response.get("results") == (["ok"] if acks else None), response
         acks = {"ack_ids": [response["messages"][0]["ack_id"]]}
         _response(publish)
-    commits = queue.commits_count() - before
+    commits = queue.metric(_COMMITS) - before
     assert commits <= 1.2 * jobs_count, f"{jobs_count} jobs took {commits} commits"
 
 
 def awaited_ack_is_not_deferred(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
-    """An ack in a pull that finds no job would otherwise be written after 20 ms."""
+    """An ack in a pull that finds no job would otherwise be written after 20 ms.
+
+    In a cluster, the request waits at a node that does not lead the job's partition.
+    """
     queue, delays_s = _Queue(nodes, count, history=True), []
+    leader = queue.node
+    waiting_node = next((one for one in queue.deployment.running if one is not leader), leader)
     for number in range(9):
         _response(queue.publish())
         (job,) = _response(queue.pull(str(number)))["messages"]
-        wait = queue.wait(job["id"])
+        queue.node = waiting_node
+        wait, queue.node = queue.wait(job["id"]), leader
         time.sleep(0.5)
         began_s, pull = (
             time.monotonic(),
@@ -111,6 +119,16 @@ def awaited_ack_is_not_deferred(nodes: SimulatedNodes, _: Path, *, count: int) -
         delays_s.append(time.monotonic() - began_s)
         _response(pull)
     assert median(delays_s) < 0.02, delays_s
+
+
+def probed_node_becomes_idle(nodes: SimulatedNodes, _folder: Path) -> None:
+    """A waiting worker checks its node every second, which must not keep it at ten ticks a second."""
+    queue, seconds = _Queue(nodes), 30
+    before = queue.metric(_TICKS)
+    for _ in range(seconds):
+        httpx.get(f"{queue.node.url}/ready").raise_for_status()
+        time.sleep(1)
+    assert (ticks := queue.metric(_TICKS) - before) < 4 * seconds, f"{ticks} ticks"
 
 
 def job_waits_for_its_sync(
@@ -203,5 +221,9 @@ JOB_COMMIT_SCENARIOS: Final = {
     for count in (1, 3)
 } | {
     scenario.__name__: scenario
-    for scenario in (crash_keeps_the_lease_of_a_new_job, truncated_job_is_never_delivered)
+    for scenario in (
+        crash_keeps_the_lease_of_a_new_job,
+        probed_node_becomes_idle,
+        truncated_job_is_never_delivered,
+    )
 }

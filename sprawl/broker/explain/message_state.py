@@ -58,7 +58,11 @@ async def inspect_message(
         cause = request.awaits_history and is_removed(found) and _unrecorded_cause(live, request)
         return MessageState("expired", cause=cause) if cause else found
     state = await state_of(engine, disk, live, request, found)
-    is_attempted = state.attempts or state.name in {"settled", "cancelled"}
+    is_settled = state.name in {"settled", "cancelled"}
+    if request.awaits_history and not is_settled and state.name != "delayed":
+        # A wait for a job starts with this lookup, at whichever node it waits.
+        live.queue.note_awaited()
+    is_attempted = state.attempts or is_settled
     if is_attempted and await _await_history(live, request):
         state = replace(state, has_stored_history=True)
     hidden_by = found.stored.get("hidden_by")
