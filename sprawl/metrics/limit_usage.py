@@ -1,5 +1,6 @@
 """Measure how much of each fixed limit is in use, for metrics and for the cluster's problems."""
 
+import math
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -8,7 +9,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct
 
 from sprawl import limits
-from sprawl.limits import LIMIT_WARN_PERCENT
+from sprawl.limits import IDLE_TASK_INTERVAL_S, LIMIT_WARN_PERCENT
 
 Usage = tuple[int, str]
 """The amount in use, and its largest user, such as ``topic orders``, or "" if that is unknown."""
@@ -52,7 +53,7 @@ class LimitMonitor:
         self._cpu_time_s: Final = cpu_time_s
         self._limits: Final[dict[str, _Limit]] = {}
         self._warnings: tuple[LimitWarning, ...] = ()
-        self._warnings_expire_at_s = 0.0
+        self._warnings_measured_at_s = -math.inf
 
     def register(
         self, name: str, measure: Callable[[], Usage], remedy: str, *, maximum: int | None = None
@@ -75,10 +76,14 @@ class LimitMonitor:
             for name, limit in self._limits.items()
         }
 
-    def warnings(self) -> tuple[LimitWarning, ...]:
-        """Return the limits of which ``LIMIT_WARN_PERCENT`` or more is in use."""
-        if (now_s := self._now_s()) >= self._warnings_expire_at_s:
-            self._warnings_expire_at_s = now_s + _WARNINGS_CACHE_S
+    def warnings(self, *, is_idle: bool = False) -> tuple[LimitWarning, ...]:
+        """Return the limits of which ``LIMIT_WARN_PERCENT`` or more is in use.
+
+        An idle node measures them only as often as it runs its routine tasks.
+        """
+        cache_s = IDLE_TASK_INTERVAL_S if is_idle else _WARNINGS_CACHE_S
+        if (now_s := self._now_s()) >= self._warnings_measured_at_s + cache_s:
+            self._warnings_measured_at_s = now_s
             measured = ((name, limit, *self._usage(limit)) for name, limit in self._limits.items())
             self._warnings = tuple(
                 LimitWarning(name, used, limit.maximum, user, limit.remedy)

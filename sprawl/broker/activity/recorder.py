@@ -79,7 +79,7 @@ class ActivityRecorder:
         elapsed_s, self._sampled_at_s = max(now_s - self._sampled_at_s, 0.001), now_s
         repeats = min(max(round(elapsed_s / ACTIVITY_STEP_S), 1), ACTIVITY_SAMPLES_MAX)
         self._samples_count += repeats
-        leaders = frozenset(filter(None, self._node_view.cluster.slots_by_leader()))
+        leaders = frozenset(filter(None, +self._node_view.cluster.slot_counts()[0]))
         self.leaders.extend([leaders] * repeats)
 
         stats = self._engine.stats()

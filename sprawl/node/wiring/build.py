@@ -211,7 +211,7 @@ def _wire_components(
         disk.reader.use_time_index(broker.storage.timestamps.resolve_start)
         broker.storage.interests.excess.use_disk(disk.lookups)
     register_limits(broker, engine, disk, caps, settings)
-    reporter.limit_warnings = broker.monitoring.limits.warnings
+    reporter.limits = broker.monitoring.limits
     reporter.invalid_subscription = broker.delivery.table.invalid.first_name
     reporter.describe_kept_jobs = broker.storage.interests.blocked.describe
     reporter.capacity = None if predictor is None else predictor.capacity

@@ -9,7 +9,7 @@ from sprawl.cluster.balance import Meter
 from sprawl.cluster.load import Load
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.log.recovery.discarded_transactions import describe_discarded
-from sprawl.metrics.limit_usage import LimitWarning
+from sprawl.metrics.limit_usage import LimitMonitor
 from sprawl.metrics.registry import counter
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.wiring.context import NodeContext
@@ -49,7 +49,7 @@ class LoadReporter:
         storage: ReplicaStorage | None,
         cloud: CloudTier | None,
     ) -> None:
-        self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
+        self.limits = LimitMonitor()
         self.invalid_subscription: Callable[[], str] = str
         self.describe_kept_jobs: Callable[[], str] = str
         self.capacity: CapacityMonitor | None = None
@@ -77,6 +77,7 @@ class LoadReporter:
         """Return the report, without the fields that the cluster components add."""
         bucket_state, bucket_error = ("", "") if self._cloud is None else self._cloud.fault()
         stats, sample, rates = self._engine.stats(), self._view.system(), self.meter.rates
+        supervisor = background.current_supervisor()
         return Load(
             uptime_s=round(self._view.uptime_s(), 3),
             cpu_percent=sample.cpu_percent,
@@ -105,9 +106,9 @@ class LoadReporter:
             problems=self._problems(),
             lost_ranges=() if self._storage is None else self._storage.lost_ranges(),
             oldest_transaction_s=self._oldest_transaction_s(),
-            limit_warnings=self.limit_warnings(),
+            limit_warnings=self.limits.warnings(is_idle=supervisor.idle.is_idle),
             invalid_subscription=self.invalid_subscription(),
-            failing_tasks=background.current_supervisor().failing_tasks(),
+            failing_tasks=supervisor.failing_tasks(),
             shared_settings=self._shared_settings,
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=self._first_certificate_expiry_s(),

@@ -14,6 +14,7 @@ def test_warnings_start_at_80_percent_and_are_measured_once_a_second():
     assert [monitor.warnings() for _ in range(3)] == [()] * 3
     assert measure.call_count == 1
     now_s, measure.return_value = 2.0, (GROUPS_MAX * 4 // 5, "topic t")
+    assert monitor.warnings(is_idle=True) == ()
     assert monitor.warnings() == (
         LimitWarning("groups_max", GROUPS_MAX * 4 // 5, GROUPS_MAX, "topic t", "Delete some."),
     )
