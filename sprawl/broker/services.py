@@ -11,6 +11,7 @@ from sprawl._native import Engine
 from sprawl.broker.activity.recorder import ActivityRecorder
 from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
 from sprawl.broker.dead_letters.letter_queues import LetterQueues
 from sprawl.broker.dead_letters.move_tasks import MoveTasks
@@ -151,6 +152,7 @@ class BrokerServices(ABC):
             delivery.state,
             self.operations,
             transactions=self.producers.transactions,
+            standalone=self.producers.standalone_writer,
             topics=self.producers.atomic_publisher,
             interests=self.storage.interests,
             tiers=self.tiers,
@@ -339,11 +341,20 @@ class ProducerServices:
             broker.authenticator,
             spawn,
         )
-        self.atomic_publisher: Final = AtomicPublisher(
-            engine, view, broker.peers, router, self.transactions, spawn
-        )
         self.transaction_appender: Final = TransactionAppender(
             engine, view, waits, self.transactions.participant
+        )
+        self.standalone_writer: Final = StandaloneWriter(
+            self.transactions, self.transaction_appender
+        )
+        self.atomic_publisher: Final = AtomicPublisher(
+            engine,
+            view,
+            broker.peers,
+            router,
+            self.transactions,
+            standalone=self.standalone_writer,
+            spawn=spawn,
         )
         if tiers.cloud is not None:
             self.transactions.participant.keeps_offset_history = True

@@ -6,6 +6,7 @@
 | ``group_commit`` | Queues concurrent requests, and retries those that a transaction left out |
 | ``shared_transaction`` | Runs one transaction for a group of requests |
 | ``writer``, ``appender`` | Send its batches to the partition leaders, and store them there |
+| ``standalone`` | Writes all of that in one commit, on a node without replicas |
 | ``responses`` | Responds to each request once its messages are readable |
 | ``request``, ``batches`` | A request, and the messages of requests by partition |
 """

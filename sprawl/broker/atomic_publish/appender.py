@@ -20,9 +20,11 @@ from sprawl.broker.operations.requests.transactions import (
     BatchReceipt,
     TransactionBatch,
 )
-from sprawl.broker.transactions.participant import Participant
+from sprawl.broker.transactions.participant import Participant, VerificationGuard
+from sprawl.common.engine_types import TopicInfo
 from sprawl.common.model import slots_of
-from sprawl.errors import NotFound, Unavailable
+from sprawl.delivery.transactions.records import TopicPartition
+from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import HTTP_TRANSACTION_READABLE_WAIT_S
 from sprawl.system.clock import SECOND_NS
 
@@ -50,25 +52,39 @@ class TransactionAppender:
 
         Raises like a publish. Some batches may then be stored, so the caller must abort.
         """
-        engine, producer, batches = self._engine, request.producer, request.batches
-        if engine.is_throttling:
+        producer, batches = request.producer, request.batches
+        if self._engine.is_throttling:
             await self._await_throttle(batches)
-        self._require_same_topics(batches)
+        self.require_same_topics(batches)
         targets = [batch.target for batch in batches]
         guards = await self._participant.verify(
             producer, targets, sender_verifies=request.sender_verifies
         )
-        self._require_same_topics(batches)
-        now_ns = self._now_ns()
-        for batch in batches:
-            with locate_errors(batch.first_index):
-                engine.transactions.admit(batch.topic, request.address, now_ns)
-        self._disk_waits.schedule_tick()
+        if not request.sender_verifies:
+            self.require_same_topics(batches)
+        receipts, mark = self.store(request, guards)
+        ends = []
+        if request.sender_confirms:
+            slots = slots_of(target.slot for target in targets)
+            ends = await self._follower_commits.sync_as_leader(slots)
+        else:
+            await self._disk_waits.synced(mark)
+        blocked = self.find_blocked(batches, receipts)
+        return AppendResult(receipts, blocked, pause_s=0.0, unconfirmed=ends)
+
+    def store(
+        self, request: AppendTransaction, guards: Sequence[VerificationGuard]
+    ) -> tuple[list[BatchReceipt], int]:
+        """Append verified batches. Return their receipts, and the mark of their commit."""
+        log, producer, now_ns = self._engine.transactions, request.producer, self._now_ns()
         sequence = producer.producer_id, producer.epoch, 0
         receipts, mark = [], 0
-        for batch, guard in zip(batches, guards, strict=True):
-            with locate_errors(batch.first_index):
-                receipt, batch_mark = engine.transactions.append_messages(
+        try:
+            for batch in request.batches:
+                log.admit(batch.topic, request.address, now_ns)
+            self._disk_waits.schedule_tick()
+            for batch, guard in zip(request.batches, guards, strict=True):
+                receipt, batch_mark = log.append_messages(
                     batch.topic,
                     batch.target.partition,
                     batch.messages,
@@ -78,21 +94,23 @@ class TransactionAppender:
                     now_ns,
                     request.publisher,
                 )
-            receipts.append(_parse_receipt(batch, receipt))
-            mark = max(mark, batch_mark)
-        ends = []
-        if request.sender_confirms:
-            slots = slots_of(target.slot for target in targets)
-            ends = await self._follower_commits.sync_as_leader(slots)
-        else:
-            await self._disk_waits.synced(mark)
-        blocked = [
+                receipts.append(_parse_receipt(batch, receipt))
+                mark = max(mark, batch_mark)
+        except SprawlError:
+            with locate_errors(batch.first_index):
+                raise
+        return receipts, mark
+
+    def find_blocked(
+        self, batches: Sequence[TransactionBatch], receipts: Sequence[BatchReceipt]
+    ) -> list[tuple[TopicPartition, int]]:
+        """Return the partition and offset of each batch that follows an open transaction."""
+        last_stable_offset = self._engine.transactions.last_stable_offset
+        return [
             (batch.target, receipt.base_offset)
             for batch, receipt in zip(batches, receipts, strict=True)
-            if engine.transactions.last_stable_offset(batch.target.topic_id, receipt.partition)
-            < receipt.base_offset
+            if last_stable_offset(batch.target.topic_id, receipt.partition) < receipt.base_offset
         ]
-        return AppendResult(receipts, blocked, pause_s=0.0, unconfirmed=ends)
 
     async def await_stable_offsets(self, request: AwaitStableOffsets) -> None:
         """Wait briefly until the last stable offset of each partition has passed its offset."""
@@ -114,8 +132,8 @@ class TransactionAppender:
                 return
             await asyncio.sleep(delay_ns / SECOND_NS)
 
-    def _require_same_topics(self, batches: Sequence[TransactionBatch]) -> None:
-        """Raise Unavailable unless this node has the topics and partitions that the sender meant."""
+    def require_same_topics(self, batches: Sequence[TransactionBatch]) -> list[TopicInfo]:
+        """Return the topics of batches. Raises Unavailable unless the sender meant these partitions."""
         topics = {name: self._engine.topics.get(name) for name in {one.topic for one in batches}}
         for batch in batches:
             topic = topics[batch.topic]
@@ -127,6 +145,7 @@ class TransactionAppender:
                 detail = f"topic {batch.topic} has just been created, changed or deleted"
                 location = f"/messages/{batch.first_index}"
                 raise Unavailable(detail, code="no_leader", location=location, retry_after_s=1)
+        return list(filter(None, topics.values()))
 
 
 def _parse_receipt(batch: TransactionBatch, text: bytes) -> BatchReceipt:

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from sprawl.broker.atomic_publish.key_release import is_key_released
 from sprawl.broker.atomic_publish.request import TransactionRequest, failing_on_error
 from sprawl.broker.atomic_publish.shared_transaction import SharedTransaction
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.atomic_publish.writer import TransactionWriter
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.transactions import FindReceipts
@@ -75,12 +76,18 @@ class GroupCommit:
     """Runs valid requests until each has a result."""
 
     def __init__(
-        self, view: NodeView, router: OperationRouter, transactions: Transactions, spawn: Spawn
+        self,
+        view: NodeView,
+        router: OperationRouter,
+        transactions: Transactions,
+        standalone: StandaloneWriter,
+        spawn: Spawn,
     ) -> None:
         self._node_view: Final = view
         self._router: Final = router
         self._transactions: Final = transactions
         self._writer: Final = TransactionWriter(transactions.slots, router)
+        self._standalone: Final = standalone
         self._spawn: Final = spawn
         # A queue exists while its next transaction is scheduled, or waits for the previous one.
         self._queues: Final[dict[_QueueKey, _Queue]] = {}
@@ -149,7 +156,9 @@ class GroupCommit:
         self, requests: Sequence[TransactionRequest], on_ended: Callable[[], None] = lambda: None
     ) -> None:
         loop = asyncio.get_running_loop()
-        shared = SharedTransaction(requests, self, self._transactions, self._router, self._writer)
+        shared = SharedTransaction(
+            requests, self, self._transactions, self._router, self._writer, self._standalone
+        )
         self._run_task(requests, shared.run(partial(loop.call_soon, on_ended)))
 
     def _run_task(

@@ -21,6 +21,7 @@ from sprawl.broker.atomic_publish.batches import (
 from sprawl.broker.atomic_publish.group_commit import GroupCommit
 from sprawl.broker.atomic_publish.key_release import is_key_released
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest, failing_on_error
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.atomic_publish.writer import not_committed
 from sprawl.broker.leadership_check import confirm_slot_table
 from sprawl.broker.node_view import NodeView
@@ -51,13 +52,15 @@ class AtomicPublisher:
         peers: Peers | None,
         router: OperationRouter,
         transactions: Transactions,
+        *,
+        standalone: StandaloneWriter,
         spawn: Spawn,
     ) -> None:
         self._engine: Final = engine
         self._node_view: Final = view
         self._peers: Final = peers
         self._router: Final = router
-        self._group_commit: Final = GroupCommit(view, router, transactions, spawn)
+        self._group_commit: Final = GroupCommit(view, router, transactions, standalone, spawn)
         self._spawn: Final = spawn
         self._bytes_in_flight = 0
         # The topics that were looked up in this event loop iteration.

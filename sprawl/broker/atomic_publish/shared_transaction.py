@@ -13,6 +13,7 @@ from msgspec import msgpack
 from sprawl.broker.atomic_publish.batches import Layout, group_by_partition, located
 from sprawl.broker.atomic_publish.request import TransactionRequest
 from sprawl.broker.atomic_publish.responses import Responses
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.atomic_publish.writer import (
     Appended,
     AppendFailure,
@@ -72,6 +73,7 @@ class SharedTransaction:
         transactions: Transactions,
         router: OperationRouter,
         writer: TransactionWriter,
+        standalone: StandaloneWriter,
     ) -> None:
         # The requests that this transaction must still finish or hand back.
         self._requests = requests
@@ -79,6 +81,9 @@ class SharedTransaction:
         self._transactions: Final = transactions
         self._router: Final = router
         self._writer: Final = writer
+        self._standalone: Final = standalone
+        # Whether no step waits for its commit, so that the task does not yield before the last one.
+        self._is_one_commit = False
         self._responses: Final = Responses(router)
         self._owner: Final = requests[0].owner
         self._window_s: Final = requests[0].window_s
@@ -101,6 +106,7 @@ class SharedTransaction:
     async def _run(self) -> None:
         unkeyed: dict[str, int] = {}
         layout = group_by_partition(self._requests, unkeyed)
+        self._is_one_commit = self._standalone.accepts(self._id, layout.batches)
         try:
             producer = await self._begin(layout)
         except RateLimited as error:
@@ -133,27 +139,31 @@ class SharedTransaction:
 
     async def _begin(self, layout: Layout) -> Producer:
         timeout_ms = HTTP_TRANSACTION_TIMEOUT_S * 1000
+        request = BeginSharedTransaction(
+            self._id, _partitions(layout), self._owner, timeout_ms, self._window_s
+        )
+        if self._is_one_commit:
+            return self._transactions.serve_begin_shared(request)
         # With a key, the outcome stays unknown until an earlier commit has been ruled out.
         with nullcontext() if self._window_s else not_committed():
-            return await self._router.run(
-                BeginSharedTransaction(
-                    self._id, _partitions(layout), self._owner, timeout_ms, self._window_s
-                )
-            )
+            return await self._router.run(request)
 
     async def _reserve_keys(self, producer: Producer) -> None:
-        """Keep only the requests whose keys this transaction has durably reserved."""
+        """Keep only the requests whose keys this transaction has reserved."""
         requests = self._requests
 
-        def reserve(group: list[int]) -> ReserveKeys:
+        async def reserve(group: list[int]) -> list[int]:
             reservations = [
                 KeyReservation(requests[at].key_id, requests[at].replaced_reservations)
                 for at in group
             ]
-            return ReserveKeys(producer.producer_id, self._owner, self._window_s, reservations)
+            request = ReserveKeys(producer.producer_id, self._owner, self._window_s, reservations)
+            if self._is_one_commit:
+                return self._transactions.keys.append_reservations(request)
+            return await self._writer.reserve(request)
 
         groups = self._writer.group_by_leader([slot_of_transaction(one.key_id) for one in requests])
-        results = await gather_results(lambda group: self._writer.reserve(reserve(group)), groups)
+        results = await gather_results(reserve, groups)
         rejected: dict[int, SprawlError | None] = {}
         for group, result in zip(groups, results, strict=True):
             if isinstance(result, SprawlError):
@@ -170,11 +180,14 @@ class SharedTransaction:
 
     async def _append(self, producer: Producer, layout: Layout) -> Appended | AppendFailure:
         """Append the batches. If this node is the coordinator, it verifies them meanwhile."""
+        address = self._requests[0].address
+        if self._is_one_commit:
+            return self._standalone.append(producer, layout.batches, address, self._owner)
         is_local = slot_of_transaction(self._id) in self._transactions.slots
         appending = self._writer.append(
             producer,
             layout.batches,
-            self._requests[0].address,
+            address,
             publisher=self._owner,
             sender_verifies=is_local,
         )
@@ -201,10 +214,12 @@ class SharedTransaction:
         if self._window_s:
             keyed = [KeyedRequest(hash_key(one.key_id), one.fingerprint(), of) for one, of in pairs]
             stored = msgpack.encode(SharedReceipts(appended.receipts, keyed))
+        request = EndTransaction(self._id, producer, stored, len(pairs), _partitions(layout))
         try:
-            await self._transactions.commit(
-                EndTransaction(self._id, producer, stored, len(pairs), _partitions(layout))
-            )
+            if not (self._is_one_commit and self._transactions.try_commit_at_once(request)):
+                await self._transactions.commit(request)
+            if self._is_one_commit:
+                appended = await self._standalone.wait_durable(layout.batches, appended)
         except Conflict as error:
             self._hand_back(producer, layout, AppendFailure(retry_error(error), []))
             return

@@ -96,7 +96,7 @@ class TransactionWriter:
         receipts, results, failures = dict[int, BatchReceipt](), [], []
         for group, result in zip(groups, found, strict=True):
             if isinstance(result, SprawlError):
-                failures.append(_failure(result, batches, group))
+                failures.append(append_failure(result, batches, group))
             else:
                 receipts.update(zip(group, result.receipts, strict=True))
                 results.append(result)
@@ -144,9 +144,10 @@ def _is_lost_attempt(error: SprawlError) -> bool:
     return error.outcome == "unknown" or error.code in _LOST_ATTEMPT_CODES
 
 
-def _failure(
+def append_failure(
     error: SprawlError, batches: Sequence[TransactionBatch], numbers: list[int]
 ) -> AppendFailure:
+    """Return the failure of the batches ``numbers``, or of the one that the error points to."""
     if error.location.startswith("/messages/"):
         index = int(error.location.split("/")[2])
         numbers = [one for one in numbers if index in dict(batches[one].messages)]

@@ -10,6 +10,7 @@ from typing import Final
 
 from sprawl._native import JobBatchTable, slot_of, topic_id_parse
 from sprawl.broker.atomic_publish.batches import random_partition
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.atomic_publish.writer import AppendFailure, TransactionWriter, retry_error
 from sprawl.broker.operations.requests.topics import TopicDescription
 from sprawl.broker.operations.requests.transactions import (
@@ -47,12 +48,14 @@ class JobPublisher:
         self,
         store: JobBatchStore,
         transactions: Transactions,
+        standalone: StandaloneWriter,
         router: OperationRouter,
         on_ended: Callable[[], object],
     ) -> None:
         self._store: Final = store
         self._transactions: Final = transactions
         self._writer: Final = TransactionWriter(transactions.slots, router)
+        self._standalone: Final = standalone
         self._now_ns: Final = transactions.slots.view.now_ns
         self._on_ended: Final = on_ended
 
@@ -66,22 +69,31 @@ class JobPublisher:
         author: str,
         address: str = "",
     ) -> None:
-        """Publish all jobs or none, for the submission ``run``. Raises as a transaction does."""
+        """Publish all jobs or none, for the submission ``run``. Raises as a transaction does.
+
+        Like any change of a job batch, this may not be durable yet when it returns.
+        """
         batches = _record_batches(destinations)
         targets = tuple(batch.target for batch in batches)
         prefix = SHARED_ID_PREFIX + secrets.token_hex(10)
         name = JobBatchTable.transaction_id_in_slot(prefix, slot)
         begin = BeginSharedTransaction(name, targets, author, HTTP_TRANSACTION_TIMEOUT_S * 1000, 0)
+        is_one_commit = self._standalone.accepts(name, batches)
         producer = self._transactions.serve_begin_shared(begin)
         try:
-            # No other coordinator can commit it, so the participants need not verify it.
-            appended = await self._writer.append(
-                producer, batches, address, publisher=author, sender_verifies=True
-            )
+            if is_one_commit:
+                appended = self._standalone.append(producer, batches, address, author)
+            else:
+                # No other coordinator can commit it, so the participants need not verify it.
+                appended = await self._writer.append(
+                    producer, batches, address, publisher=author, sender_verifies=True
+                )
             if isinstance(appended, AppendFailure):
                 raise appended.error
             record(name, [receipt.base_offset for receipt in appended.receipts])
-            await self._commit(EndTransaction(name, producer, b"", 1, targets))
+            commit = EndTransaction(name, producer, b"", 1, targets)
+            if not (is_one_commit and self._transactions.try_commit_at_once(commit)):
+                await self._commit(commit)
         except SprawlError:
             if not self._store.is_committed(name):
                 await self._transactions.abort(EndTransaction(name, producer, None, 1, targets))

@@ -13,6 +13,7 @@ from weakref import WeakValueDictionary
 
 from sprawl import background
 from sprawl._native import JobBatchTable, slot_of
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.atomic_publish.writer import gather_results
 from sprawl.broker.job_batches.publisher import JobPublisher, topic_layout
 from sprawl.broker.job_batches.retries import SharedRetries
@@ -51,6 +52,7 @@ class JobBatchRunner:
         self,
         store: JobBatchStore,
         transactions: Transactions,
+        standalone: StandaloneWriter,
         router: OperationRouter,
         spawn: Spawn,
     ) -> None:
@@ -59,7 +61,9 @@ class JobBatchRunner:
         self._slots: Final = transactions.slots
         self._router: Final = router
         self._spawn: Final = spawn
-        self.publisher: Final = JobPublisher(store, transactions, router, self.apply_changes)
+        self.publisher: Final = JobPublisher(
+            store, transactions, standalone, router, self.apply_changes
+        )
         self.changed: Final = asyncio.Event()
         """Set by each change of the table."""
         self.cancel_children: Callable[[int, Iterable[str]], Awaitable[None]] | None = None

@@ -11,6 +11,7 @@ from msgspec import json
 from sprawl import background
 from sprawl._native import JobBatchTable
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
+from sprawl.broker.atomic_publish.standalone import StandaloneWriter
 from sprawl.broker.interests.service import Interests
 from sprawl.broker.job_batches import access
 from sprawl.broker.job_batches.lost_members import LostMembers
@@ -60,6 +61,7 @@ class JobBatches:
         router: OperationRouter,
         *,
         transactions: Transactions,
+        standalone: StandaloneWriter,
         topics: AtomicPublisher,
         interests: Interests,
         tiers: Tiers,
@@ -71,7 +73,9 @@ class JobBatches:
         self._delivery: Final = state.subscriptions
         self._router: Final = router
         self._tiers: Final = tiers
-        self.runner: Final = JobBatchRunner(state.job_batches, transactions, router, spawn)
+        self.runner: Final = JobBatchRunner(
+            state.job_batches, transactions, standalone, router, spawn
+        )
         self.members: Final = LocalMembers(slots, interests)
         self.reports: Final = MemberReports(slots, router)
         self._submitter: Final = Submitter(table, self.runner, slots, router, topics)

@@ -2,7 +2,7 @@
 
 Invariants:
 
-- No response and no marker is based on a record that is not durable.
+- No response is based on a record that is not durable, and no marker can outlast its decision.
 - A record is used only while this node has served its slot without interruption.
 - A result that needed no write is reported only after a Raft barrier, because a deposed
   coordinator would otherwise report a stale success or a false definite error.
@@ -28,6 +28,7 @@ from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_erro
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions import state_machine
 from sprawl.delivery.transactions.records import (
+    Marker,
     Producer,
     TopicPartition,
     TransactionRecord,
@@ -94,6 +95,7 @@ class Coordinator:
         self._change_waiters: Final[dict[str, asyncio.Event]] = {}
         self._offset_watches: Final = WeakValueDictionary[str, asyncio.Event]()
         self._totals: Final = Counter[str]()
+        self._completing_at_once: str | None = None
 
     def start(self) -> None:
         """Resume the loaded transactions, and follow later changes."""
@@ -250,6 +252,39 @@ class Coordinator:
         )
         return fresh.producer
 
+    def commit_at_once(
+        self,
+        name: str,
+        producer: Producer,
+        summary: HttpSummary,
+        append_marker: Callable[[TopicPartition, Marker], object],
+    ) -> None:
+        """Append a commit's decision, markers and completion in this tick, on a standalone node.
+
+        If it raises SprawlError after the decision, a task appends the rest, as for any other commit.
+        """
+        record, now_ns = self._record(name), self._now_ns()
+        decided = state_machine.end_transaction(
+            record,
+            producer,
+            now_ns,
+            _id_generator(name),
+            is_commit=True,
+            bumps_epoch=True,
+            summary=summary,
+        )
+        _, epoch = self._slots.leader_of(slot_of_producer(producer.producer_id))
+        self._completing_at_once = name
+        try:
+            self._write(decided)
+            marker = state_machine.marker_of(decided, epoch)
+            for partition in decided.partitions:
+                append_marker(partition, marker)
+            self._write(state_machine.complete(decided, now_ns))
+        finally:
+            self._completing_at_once = None
+            self._on_change(name)
+
     async def abort(
         self, name: str, producer: Producer | None, reason: str
     ) -> TransactionRecord | None:
@@ -394,7 +429,7 @@ class Coordinator:
         self.table.put(record)
         if record.is_ending:
             self._totals["committed" if record.is_committed else "aborted"] += record.requests_count
-        if mark := self._slots.engine.mark():
+        if (mark := self._slots.engine.mark()) and mark != self._unsynced_marks.get(name):
             self._unsynced_marks[name] = mark
             self._slots.disk_waits.when_synced(mark, partial(self._on_synced, name, mark))
 
@@ -421,6 +456,8 @@ class Coordinator:
 
     def _on_change(self, name: str) -> None:
         """Start and stop the background work of an id that was loaded, changed or unloaded."""
+        if name == self._completing_at_once:
+            return
         record = self.table.by_id.get(name)
         if (changed := self._change_waiters.pop(name, None)) is not None:
             changed.set()

@@ -68,9 +68,24 @@ class IdempotencyKeys:
 
         Raises RateLimited at the credential's limit, and Timeout if the outcome is unknown.
         """
+        rejected = self.append_reservations(request)
+        reserved = set(range(len(request.reservations))).difference(rejected)
+        slots = (slot_of_transaction(request.reservations[at].key_id) for at in reserved)
+        unload_counts = {slot: self._table.unload_count(slot) for slot in slots}
+        ends = []
+        if unload_counts and request.sender_confirms:
+            ends = await self._slots.follower_commits.sync_as_leader(slots_of(unload_counts))
+        elif unload_counts:
+            await self._slots.disk_waits.synced(self._slots.engine.mark())
+        for slot, unload_count in unload_counts.items():
+            self._require_continuity(slot, unload_count)
+        return UnconfirmedReservations(rejected, ends) if ends else rejected
+
+    def append_reservations(self, request: ReserveKeys) -> list[int]:
+        """Like ``reserve``, without waiting for the commit."""
         table, owner, now_ns = self._table, request.owner, self._slots.view.now_ns()
         table.keys.check_limit(owner)
-        rejected, unload_counts = [], {}
+        rejected = []
         for index, reservation in enumerate(request.reservations):
             slot, key_hash = slot_of_transaction(reservation.key_id), hash_key(reservation.key_id)
             earlier = table.keys.find_reservations(slot, owner, key_hash)
@@ -87,17 +102,8 @@ class IdempotencyKeys:
                 )
             except Unavailable:
                 rejected.append(index)
-            else:
-                unload_counts[slot] = table.unload_count(slot)
         self.reservations_count += len(request.reservations) - len(rejected)
-        ends = []
-        if unload_counts and request.sender_confirms:
-            ends = await self._slots.follower_commits.sync_as_leader(slots_of(unload_counts))
-        elif unload_counts:
-            await self._slots.disk_waits.synced(self._slots.engine.mark())
-        for slot, unload_count in unload_counts.items():
-            self._require_continuity(slot, unload_count)
-        return UnconfirmedReservations(rejected, ends) if ends else rejected
+        return rejected
 
     async def find_receipts(self, request: FindReceipts) -> KeyLookup:
         """Ask the coordinators of a key's reservations whether one has committed it."""

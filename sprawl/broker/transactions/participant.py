@@ -55,13 +55,7 @@ class Participant:
 
         Raises Conflict if the transaction has ended.
         """
-        log = self._slots.engine.transactions
-        guards = [
-            log.verification_guard(
-                one.topic_id, one.partition, producer.producer_id, producer.epoch
-            )
-            for one in partitions
-        ]
+        guards = self.guards(producer, partitions)
         if sender_verifies:
             return guards
         try:
@@ -71,6 +65,16 @@ class Participant:
         except TransactionRejected as error:
             raise aborted_error() from error
         return guards
+
+    def guards(
+        self, producer: Producer, partitions: Sequence[TopicPartition]
+    ) -> list[VerificationGuard]:
+        """Return a guard for each partition. Take them before the transaction is verified."""
+        guard_of = self._slots.engine.transactions.verification_guard
+        return [
+            guard_of(one.topic_id, one.partition, producer.producer_id, producer.epoch)
+            for one in partitions
+        ]
 
     async def commit_offsets(
         self,

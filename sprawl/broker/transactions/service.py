@@ -117,6 +117,20 @@ class Transactions:
             else:
                 return
 
+    def try_commit_at_once(self, request: EndTransaction) -> bool:
+        """Append the rest of a standalone node's transaction. Return False if it needs ``commit``."""
+        assert request.receipt is not None, "a request without a receipt aborts"
+        if len(request.receipt) > TRANSACTION_RECEIPT_BYTES_MAX:
+            return False
+        summary = HttpSummary(request.receipt, request.requests_count, request.partitions)
+        try:
+            self.coordinator.commit_at_once(
+                request.transactional_id, request.producer, summary, self.participant.append_marker
+            )
+        except SprawlError:
+            return False
+        return True
+
     async def abort(self, request: EndTransaction) -> None:
         """Try to abort an HTTP transaction. If that fails, its timeout aborts it."""
         assert request.receipt is None, "a request with a receipt commits"

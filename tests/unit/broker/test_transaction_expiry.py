@@ -30,7 +30,7 @@ async def test_a_transaction_aborts_after_the_ttl_of_a_message(monkeypatch):
     monkeypatch.setattr(shared_transaction, "time", Mock(monotonic=Mock(side_effect=[0, 2])))
     transactions = Mock(abort=AsyncMock(), slots=())
     shared = shared_transaction.SharedTransaction(
-        [Mock(window_s=0)], Mock(), transactions, Mock(), Mock()
+        [Mock(window_s=0)], Mock(), transactions, Mock(), Mock(), Mock()
     )
     shared._begin, shared._commit, shared._hand_back = AsyncMock(), AsyncMock(), Mock()
     shared._append = AsyncMock(return_value=Mock(spec=shared_transaction.Appended))
