@@ -186,3 +186,19 @@ def test_a_request_does_not_wait_for_an_open_transaction_in_another_topic(
         assert payloads(node, "held") == ["kafka", "first"]
         for receipt, payload in ((first, "first"), (second, "second")):
             assert ask(node, f"/v1/messages/{receipt['id']}")["payload"] == payload
+
+
+@pytest.mark.parametrize(("durability", "is_one_commit"), [("disk", True), ("memory", False)])
+def test_one_commit_is_enough_unless_a_topic_is_visible_before_its_fsync(
+    node, topics, durability, is_one_commit
+):
+    for name in topics:
+        call(node, "PUT", f"topics/{name}", partitions=1, durability=durability)
+
+    def count_commits(key):
+        before = metric(node, "sprawl_disk_commits_total")
+        commit(node, pair(topics, key), key)
+        return metric(node, "sprawl_disk_commits_total") - before
+
+    # Background work can add a commit to some attempts.
+    assert (min(count_commits(f"{topics[0]}-{n}") for n in range(5)) == 1) is is_one_commit

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import contextmanager
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from msgspec import msgpack
@@ -40,7 +41,7 @@ from sprawl.delivery.transactions.records import (
 )
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
+from sprawl.errors import Conflict, SprawlError, StorageFull, Timeout, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTIONAL_ID_IDLE_S
 from sprawl.node.tasks import Tasks
 from sprawl.system.clock import SECOND_NS
@@ -419,3 +420,18 @@ async def test_receipts_outlive_their_transactional_id_and_expire_with_the_windo
     await advance(30)
     assert not node.records
     assert set(node.service.keys.gauges().values()) == {0}
+
+
+@pytest.mark.parametrize("is_marker_rejected", [False, True])
+async def test_a_commit_at_once_is_finished_even_if_the_log_rejects_its_marker(
+    node, is_marker_rejected
+):
+    producer, name = await node.begin_shared("a"), SHARED_ID_PREFIX + "a"
+    if is_marker_rejected:
+        node.write_marker = Mock(side_effect=StorageFull("the disk is full"))
+    request = EndTransaction(name, producer, b"", 1, (PARTITION,))
+    assert node.service.try_commit_at_once(request) is not is_marker_rejected
+    if is_marker_rejected:
+        del node.write_marker
+        await node.service.commit(request)
+    assert (node.table.by_id[name].state, node.markers) == ("CompleteCommit", [(1, True)])
