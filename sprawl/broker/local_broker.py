@@ -1,5 +1,6 @@
 """Start and stop the services of this node."""
 
+from collections.abc import Awaitable
 from typing import Any
 
 from sprawl._hot.listener import Listener
@@ -57,5 +58,7 @@ class LocalBroker(BrokerServices):
             task.cancel()
         self.delivery.loader.write_all(tuple(self.delivery.table.loaded_subscriptions))
 
-    async def _execute_operation(self, operation: Operation[Any], caller: Caller | None) -> object:
-        return await execute_audited(Execution(self, caller), operation)
+    def _execute_operation(
+        self, operation: Operation[Any], caller: Caller | None
+    ) -> Awaitable[object]:
+        return execute_audited(Execution(self, caller), operation)

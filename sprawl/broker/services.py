@@ -3,7 +3,7 @@
 import asyncio
 import uuid
 from abc import ABC, abstractmethod
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine
 from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
@@ -195,7 +195,9 @@ class BrokerServices(ABC):
             await self.peers.propagate_metadata()
 
     @abstractmethod
-    async def _execute_operation(self, operation: Operation[Any], caller: Caller | None) -> object:
+    def _execute_operation(
+        self, operation: Operation[Any], caller: Caller | None
+    ) -> Awaitable[object]:
         """Run an operation whose slot this node leads."""
 
 

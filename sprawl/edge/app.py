@@ -13,7 +13,6 @@ from functools import cache
 from typing import Final
 
 import orjson
-from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
@@ -36,9 +35,10 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import decode_parameters, normalize_path, reject_escaped_literals
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
-from sprawl.edge.request.query import flag
+from sprawl.edge.request.query import QueryParams, flag, parse_query
 from sprawl.edge.request.routes import Methods, Routes
 from sprawl.edge.transport.exchange import Exchange
+from sprawl.edge.transport.request_headers import Headers
 from sprawl.errors import (
     Conflict,
     InternalError,
@@ -52,7 +52,6 @@ from sprawl.errors import (
 from sprawl.security.audit import record_denial
 
 _log: Final = logging.getLogger("sprawl.edge")
-_NO_QUERY: Final = QueryParams()
 _JOB_PATHS: Final = ("/v1/messages/", "/v1/job-batches/")
 _EMPTY_JSON_REGEX: Final = re.compile(rb"\s*+(?:\{\s*+\}|null)?\s*+")
 _JSON_TYPES: Final = ("application/json",)
@@ -140,7 +139,7 @@ class Application:
         request_id: str,
     ) -> Call:
         context, connection = self._context, exchange.connection
-        peer, headers = connection.peer[0], Headers(raw=exchange.headers)
+        peer, headers = connection.peer[0], exchange.headers
         if "%" in path:
             parameters = decode_parameters(parameters)
         if is_unsafe := exchange.method not in SAFE_METHODS:
@@ -155,7 +154,7 @@ class Application:
         body = exchange.take_body()
         if len(body) > endpoint.body_bytes_max:
             raise TooLarge(f"body of {len(body)} bytes exceeds {endpoint.body_bytes_max}")
-        query = QueryParams(exchange.query) if exchange.query else _NO_QUERY
+        query = parse_query(exchange.query) if exchange.query else {}
         if endpoint.error_format == "problem" and endpoint.implementation == "python":
             if exchange.query:
                 _reject_unknown_parameters(endpoint, query)
@@ -246,7 +245,7 @@ def _reject(
             reason=error.detail,
         )
     instance = exchange.path[:1024]
-    if error.retryable and event_source.follows_output(instance, exchange.headers):
+    if error.retryable and event_source.follows_output(instance, exchange.headers.raw):
         return event_source.empty_stream()
     return error_response(
         error, error_format, instance=instance, request_id=request_id, allow=allow

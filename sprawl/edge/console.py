@@ -7,7 +7,6 @@ in the endpoint table. Redirects are relative, to keep a proxy's path prefix.
 import asyncio
 from typing import Final
 
-from starlette.datastructures import Headers
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 
 from sprawl.console.assets import load_assets
@@ -41,7 +40,7 @@ async def console_response(request: Exchange) -> Response | None:
     if asset is None:
         return None
     headers = {**_RESPONSE_HEADERS, "ETag": asset.etag}
-    if asset.etag in Headers(raw=request.headers).get("if-none-match", ""):
+    if asset.etag in request.headers.get("if-none-match", ""):
         return Response(status_code=304, headers=headers)
     return Response(asset.body, headers=headers, media_type=asset.media_type)
 
@@ -60,5 +59,5 @@ def health_port_response(request: Exchange, path: str, http_port: int) -> Respon
 
 
 def _prefers_html(request: Exchange) -> bool:
-    accept = Headers(raw=request.headers).get("accept", "")
+    accept = request.headers.get("accept", "")
     return best(accept, ("application/json", "text/html")) == "text/html"

@@ -13,6 +13,7 @@ import sys
 import traceback
 from collections.abc import Callable, Mapping
 from functools import lru_cache
+from itertools import islice
 from typing import Any, Final, TextIO
 from unicodedata import category
 
@@ -36,6 +37,8 @@ LEVELS: Final[Mapping[str, int]] = {
 _STANDARD_RECORD_ATTRIBUTES: Final = frozenset(
     vars(logging.makeLogRecord({})).keys() | {"message", "asctime", "taskName", "suppressed_count"}
 )
+# A record gets these before its extra fields.
+_CONSTRUCTOR_ATTRIBUTES_COUNT: Final = len(vars(logging.makeLogRecord({})))
 # Cc control, Cf format (bidirectional marks, zero width), Cs surrogates, Zl and Zp line ends.
 _UNSAFE_UNICODE_CATEGORIES: Final = frozenset({"Cc", "Cf", "Cs", "Co", "Cn", "Zl", "Zp"})
 _FRAMES_MAX: Final = 6
@@ -180,7 +183,7 @@ def _format_message(record: logging.LogRecord) -> str:
 def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
     fields = {
         name: value
-        for name, value in vars(record).items()
+        for name, value in islice(vars(record).items(), _CONSTRUCTOR_ATTRIBUTES_COUNT, None)
         if name not in _STANDARD_RECORD_ATTRIBUTES
     }
     if hasattr(record, "suppressed_count"):

@@ -16,7 +16,7 @@ from sprawl.broker.operations.requests.previews import Move, PartitionChange
 from sprawl.broker.operations.requests.subscriptions import CancelResult, ExplainDelivery
 from sprawl.broker.operations.requests.transactions import TransactionDescription
 from sprawl.broker.services import BrokerServices
-from sprawl.broker.topics.retention import Retention
+from sprawl.broker.topics.retention import has_limits
 from sprawl.broker.topics.stats import current_topic
 from sprawl.client.dead_letter_filter import Selection
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -72,7 +72,7 @@ def has_retention_limits(broker: BrokerServices, name: str) -> bool:
     """Return whether cancelling a message may let its topic remove other messages."""
     topic = broker.engine.topics.get(name)
     # Acknowledged retention removes only the message itself, and what was settled before.
-    return topic is not None and any(Retention.of(topic["config"])._replace(is_acknowledged=False))
+    return topic is not None and has_limits(topic["config"])
 
 
 async def preview_released_holds(

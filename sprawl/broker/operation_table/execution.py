@@ -1,7 +1,6 @@
 """Authorize, run and audit an operation on the node that leads its slot."""
 
 import itertools
-from inspect import isawaitable
 from typing import Any, Final, cast
 
 from msgspec.structs import asdict
@@ -41,7 +40,8 @@ def authorize(execution: Execution, operation: Operation[Any]) -> None:
 async def execute[Result](execution: Execution, operation: Operation[Result]) -> Result:
     """Authorize and run an operation for a front end that writes the audit record itself."""
     authorize(execution, operation)
-    return await _handle(execution, operation)
+    result = OPERATIONS[type(operation)].handler(execution, operation)
+    return cast("Result", await result if hasattr(result, "__await__") else result)
 
 
 async def preview(execution: Execution, operation: Operation[Any]) -> Effects:
@@ -62,7 +62,9 @@ async def execute_audited(execution: Execution, operation: Operation[Any]) -> ob
         raise
     row = OPERATIONS[type(operation)]
     if row.audit is None or row.audit_fields is None:
-        result = await _handle(execution, operation)
+        result = row.handler(execution, operation)
+        if hasattr(result, "__await__"):
+            result = await result
         if execution.after_response is not None:
             execution.after_response()
         return result
@@ -78,14 +80,11 @@ async def execute_audited(execution: Execution, operation: Operation[Any]) -> ob
         audit.record(action, outcome, fields)
 
     with audit.recording_failures(record):
-        result = await _handle(execution, operation)
+        result = row.handler(execution, operation)
+        if hasattr(result, "__await__"):
+            result = await result
     record("ok", status=execution.status)
     return result
-
-
-async def _handle[Result](execution: Execution, operation: Operation[Result]) -> Result:
-    result = OPERATIONS[type(operation)].handler(execution, operation)
-    return cast("Result", await result if isawaitable(result) else result)
 
 
 def _path_parameters(operation: Operation[Any]) -> dict[str, Any]:

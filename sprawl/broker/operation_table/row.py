@@ -1,9 +1,11 @@
 """The columns of the operation table."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import KW_ONLY, dataclass, field
+from dataclasses import KW_ONLY, dataclass
 from functools import cached_property
 from typing import Any, NamedTuple
+
+from msgspec import Struct
 
 from sprawl.broker.effects.confirmation import Confirmation, replaced_error
 from sprawl.broker.effects.model import Effects
@@ -18,8 +20,7 @@ from sprawl.security.acls import AclOperation
 from sprawl.security.principal import Principal
 
 
-@dataclass(slots=True)
-class Execution:
+class Execution(Struct):
     """One run of an operation, for a client or, without a ``caller``, for the node itself.
 
     A handler sets the other fields. ``status`` is the HTTP status, which the audit record has too.
@@ -28,7 +29,7 @@ class Execution:
     broker: BrokerServices
     caller: Caller | None
     status: int = 200
-    warnings: list[str] = field(default_factory=list)
+    warnings: list[str] = []
     after_response: Callable[[], None] | None = None
     validated: object = None
     """The values that the preview has derived from the request, which the handler reuses."""

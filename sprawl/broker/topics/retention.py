@@ -4,6 +4,13 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
 
+def has_limits(config: Mapping[str, Any]) -> bool:
+    """Return whether a topic is compacted, or limits its age, bytes or count."""
+    limits = config.get("retention", {})
+    is_compacted: bool = config.get("cleanup_policy", "delete") != "delete"
+    return is_compacted or any(map(limits.get, ("age_s", "bytes", "count")))
+
+
 class Retention(NamedTuple):
     """The settings that remove a topic's stored messages; 0 is unlimited.
 

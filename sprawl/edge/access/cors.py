@@ -7,7 +7,6 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from starlette.datastructures import Headers
 from starlette.responses import Response
 
 from sprawl._native import CorsFilter
@@ -27,7 +26,7 @@ _PREFLIGHT_HEADERS: Final = {
 
 def preflight_response(request: Exchange, origins: Sequence[str]) -> Response | None:
     """Respond to an OPTIONS request if it is a preflight, identically for all paths."""
-    headers = Headers(raw=request.headers)
+    headers = request.headers
     if not (origins and "origin" in headers and "access-control-request-method" in headers):
         return None
     if is_allowed_origin(origin := headers["origin"], origins):

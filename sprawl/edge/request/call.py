@@ -6,10 +6,9 @@ from functools import partial
 from typing import NamedTuple
 
 from msgspec import Struct
-from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
-from sprawl._hot.interfaces import Body, Guard
+from sprawl._hot.interfaces import Guard
 from sprawl._native import Engine
 from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.model import Effect, Effects
@@ -21,9 +20,11 @@ from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.common.engine_types import Stats
-from sprawl.edge.request.query import flag
+from sprawl.edge.request.query import QueryParams, flag
+from sprawl.edge.transport.exchange import Exchange
 from sprawl.edge.transport.history_watch import HistoryWatches
 from sprawl.edge.transport.loopback import Connect
+from sprawl.edge.transport.request_headers import Headers
 from sprawl.security.principal import Principal
 
 
@@ -125,7 +126,7 @@ class Call(Struct, kw_only=True):
     body: bytes
     peer: str
     request_id: str
-    response_body: Body
+    response_body: Exchange
     guard: Guard | None = None
     warnings: list[str] = []
     acting_as: Principal | None = None
@@ -162,7 +163,9 @@ class Call(Struct, kw_only=True):
 
     def execution(self) -> Execution:
         """Return the context in which an operation runs for this client."""
-        return Execution(self.broker, self.caller, warnings=self.warnings)
+        return Execution(
+            self.context.broker, Caller(self.principal, self.peer), warnings=self.warnings
+        )
 
     async def run[Result](self, operation: Operation[Result]) -> Result:
         """Authorize and run an operation for this client."""

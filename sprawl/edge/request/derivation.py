@@ -6,13 +6,12 @@ of the result determine how the request is parsed, the response, and the OpenAPI
 
 from collections.abc import Callable, Iterable
 from inspect import Parameter as Argument
-from inspect import isawaitable, signature
+from inspect import signature
 from string import Formatter
 from types import NoneType
 from typing import Any, Final, Union, get_args, get_origin
 
 from msgspec import UNSET, Struct, inspect, to_builtins
-from starlette.datastructures import QueryParams
 from starlette.responses import Response
 
 from sprawl.broker.effects.schemas import Preview
@@ -25,7 +24,7 @@ from sprawl.edge.request.endpoint import Endpoint, Parameter, query_parameter
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.previews import effects_response
-from sprawl.edge.request.query import choice, flag, integer
+from sprawl.edge.request.query import QueryParams, choice, flag, integer
 from sprawl.edge.schemas.requests import Nothing
 
 _HOST_ONLY_NOTE: Final = " Host-only without authentication."
@@ -108,7 +107,8 @@ def _derive(
         if has_empty_body:
             decode(call.body, Nothing)
         returned = function(call, **inputs.parse(call))
-        response = _encode(call, await returned if isawaitable(returned) else returned, status)
+        result = await returned if hasattr(returned, "__await__") else returned
+        response = _encode(call, result, status)
         if is_secret:
             response.headers["Cache-Control"] = "no-store"
         return response
@@ -187,13 +187,13 @@ class _Inputs:
             self.errors.extend(["invalid_parameter"] if name == "limit" else [])
         elif isinstance(source, Header):
             self.parameters.append(Parameter(source.name, str, source.description, "header"))
-            self._parsers[name] = lambda it: it.headers.get(source.name, UNSET)
+            self._parsers[name] = lambda it: it.headers.get(source.name.lower(), UNSET)
 
 
 def _query_parser(kind: Any) -> Callable[[QueryParams, str], object]:
     match inspect.type_info(kind):
         case inspect.StrType():
-            return QueryParams.get
+            return dict.__getitem__
         case inspect.BoolType():
             return flag
         case inspect.IntType(ge=int(minimum), le=int(maximum)):

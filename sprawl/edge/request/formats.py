@@ -8,9 +8,22 @@ import orjson
 from starlette.responses import Response
 
 
+class _JsonResponse(Response):
+    """Sets the attributes directly, because the general constructor is a tenth of a small request."""
+
+    background = None
+
+    def __init__(self, body: bytes, status: int) -> None:
+        self.body, self.status_code = body, status
+        self.raw_headers = [
+            (b"content-length", b"%d" % len(body)),
+            (b"content-type", b"application/json"),
+        ]
+
+
 def json_response(document: object, status: int = 200) -> Response:
     """Return a response with compact JSON and a trailing newline."""
-    return Response(orjson.dumps(document) + b"\n", status, media_type="application/json")
+    return _JsonResponse(orjson.dumps(document, option=orjson.OPT_APPEND_NEWLINE), status)
 
 
 def rfc3339(ns: int) -> str:

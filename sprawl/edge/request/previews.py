@@ -61,5 +61,5 @@ def _header_texts(texts: Sequence[str]) -> list[str]:
 
 def prefers(call: Call, preference: str) -> bool:
     """Return whether a ``Prefer`` header of the request has a preference."""
-    preferences = ",".join(call.headers.getlist("prefer")).lower().replace(" ", "")
+    preferences = ",".join(call.headers.get_all("prefer")).lower().replace(" ", "")
     return preference in preferences.split(",")

@@ -1,12 +1,19 @@
 """Parse query parameters. Invalid values raise InvalidRequest (``invalid_parameter``)."""
 
 from contextlib import suppress
-
-from starlette.datastructures import QueryParams
+from urllib.parse import parse_qsl
 
 from sprawl.errors import InvalidRequest
 from sprawl.limits import TASK_NAME_BYTES_MAX
 from sprawl.util.units import parse_seconds
+
+QueryParams = dict[str, str]
+"""The last value of each parameter."""
+
+
+def parse_query(raw: bytes) -> QueryParams:
+    """Decode a query string."""
+    return dict(parse_qsl(raw.decode("latin-1"), keep_blank_values=True))
 
 
 def integer(query: QueryParams, name: str, default: int, minimum: int, maximum: int) -> int:
@@ -51,7 +58,9 @@ def choice(query: QueryParams, name: str, default: str, values: tuple[str, ...])
 
 def flag(query: QueryParams, name: str) -> bool:
     """Parse a boolean: ``true``, ``1`` or no value is True; ``false``, ``0`` or absent is False."""
-    text = query.get(name, "false").lower()
+    if name not in query:
+        return False
+    text = query[name].lower()
     if text not in ("true", "1", "", "false", "0"):
         raise InvalidRequest(
             f"{name} must be true or false, not {text[:32]!r}", code="invalid_parameter"

@@ -17,6 +17,7 @@ from urllib.parse import unquote
 from starlette.responses import Response, StreamingResponse
 
 from sprawl._hot.interfaces import Connection, ParsedRequest
+from sprawl.edge.transport.request_headers import Headers
 from sprawl.edge.transport.response_headers import LAST_CHUNK, DateCache, chunk, head
 
 _log: Final = logging.getLogger("sprawl.edge")
@@ -103,6 +104,7 @@ class Exchange:
         "_is_chunked",
         "_is_head_sent",
         "_is_interrupted",
+        "_last_bytes",
         "_should_close",
         "connection",
         "headers",
@@ -117,7 +119,7 @@ class Exchange:
         self.method: Final = request.method
         self.path: Final = request.path.partition("?")[0]
         self.query: Final = request.query
-        self.headers: Final = request.headers
+        self.headers: Final = Headers(request.headers)
         self.is_finished = False
         self._body = request.body
         self._http_version: Final = request.http_version
@@ -125,7 +127,7 @@ class Exchange:
         self._should_close = not request.keep_alive
         self._has_body = self.method != "HEAD"
         self._is_head_sent = self._is_chunked = self._is_interrupted = False
-        self._final_bytes_on_cancel = b""
+        self._final_bytes_on_cancel = self._last_bytes = b""
 
     def take_body(self) -> bytes:
         """Return the request's body and release it."""
@@ -150,6 +152,10 @@ class Exchange:
         """Set the final bytes with which to end the body cleanly if the task is cancelled."""
         self._final_bytes_on_cancel = data
 
+    def end_with(self, data: bytes) -> None:
+        """Set a stream's last bytes, which then share one write with the end of the body."""
+        self._last_bytes = data
+
     def mark_interrupted(self) -> None:
         """Omit the last chunk of a forwarded stream, so that the proxy resumes it elsewhere."""
         self._is_interrupted = self.connection.is_forwarded
@@ -170,17 +176,16 @@ class Exchange:
             await self.connection.drained()
         if not self._is_head_sent:
             self._start_stream(response, b"")
-        self._finish()
+        self._end_stream(self._last_bytes)
 
     def abort(self) -> None:
         """End a cancelled response with the ``prepare_end`` bytes, or close the connection."""
         if self.is_finished:
             return
-        if self._final_bytes_on_cancel:
+        if self._final_bytes_on_cancel and self._is_head_sent:
             # Send the last chunk too, or a forwarding node would resume the stream.
-            self.write(self._final_bytes_on_cancel)
             self._should_close = True
-            self._finish()
+            self._end_stream(self._final_bytes_on_cancel)
         else:
             self.is_finished = True
             self.connection.close()
@@ -190,7 +195,7 @@ class Exchange:
         if self._is_head_sent:
             self.abort()
         else:
-            self._should_close, self._is_chunked = True, False
+            self._should_close = True
             self.send(Response(status_code=500))
 
     def _start_stream(self, response: StreamingResponse, data: bytes) -> None:
@@ -212,8 +217,13 @@ class Exchange:
         self._is_head_sent = True
         self.connection.write(encoded + data if self._has_body else encoded)
 
+    def _end_stream(self, data: bytes) -> None:
+        if self._is_chunked:
+            data = chunk(data) if self._is_interrupted else chunk(data) + LAST_CHUNK
+        if data and self._has_body:
+            self.connection.write(data)
+        self._finish()
+
     def _finish(self) -> None:
-        if self._is_chunked and self._has_body and not self._is_interrupted:
-            self.connection.write(LAST_CHUNK)
         self.is_finished = True
         self.connection.finish(self._should_close or self._is_interrupted)

@@ -12,7 +12,7 @@ from sprawl._native import ended_job_ids
 from sprawl.client.http import Request
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.state.config import history_topic
-from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
+from sprawl.edge.transport.loopback import NO_CLIENT, Connect, send_request
 from sprawl.errors import RateLimited, SprawlError
 from sprawl.limits import JOB_WAITS_MAX, READ_LIMIT_MAX
 
@@ -112,17 +112,20 @@ class HistoryWatches:
     async def _watch(self, subscription: str) -> None:
         path, cursor = f"/v1/topics/{history_topic(subscription)}/messages", None
         loop, key = asyncio.get_running_loop(), (subscription,)
-        used_s = loop.time()
+        used_s, connection = loop.time(), self._connect(NO_CLIENT)
         try:
             while loop.time() < used_s + _POLL_S or key in self.waiters.by_key:
                 start = f"cursor:{quote(cursor)}&wait={_POLL_S}" if cursor else "latest&wait=0"
                 request = Request("GET", f"{path}?limit={READ_LIMIT_MAX}&from={start}", _ACCEPT)
+                if not connection.is_open:
+                    connection = self._connect(NO_CLIENT)
                 try:
-                    response = await request_once(self._connect(NO_CLIENT), request)
+                    response = await send_request(connection, request)
                     for job_id in ended_job_ids(response.body, self.waiters.by_key):
                         self._wake(job_id)
                 except SprawlError:
                     cursor = None
+                    connection.close()
                     await asyncio.sleep(_RETRY_S)
                     continue
                 if cursor is None:
@@ -131,6 +134,7 @@ class HistoryWatches:
                     used_s = loop.time()
                 cursor = response.headers["sprawl-cursor"]
         finally:
+            connection.close()
             del self._tasks[subscription]
 
     def _wake_subscription(self, subscription: str | None) -> None:

@@ -7,6 +7,7 @@ requests are forwarded like any client's, and count against the limits of the cl
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import closing
 from http import HTTPStatus
 from typing import Any, Final, Protocol
 
@@ -60,12 +61,16 @@ async def request_once(connection: Connection, request: Request) -> Response:
 
     Raises Unavailable if there is no response. The outcome is then unknown.
     """
+    with closing(connection):
+        return await send_request(connection, request)
+
+
+async def send_request(connection: Connection, request: Request) -> Response:
+    """Like ``request_once``, but leave the connection open."""
     try:
         response = await connection.send(request)
     except ConnectionFailed as error:
         raise Unavailable(f"a slot leader cannot be reached: {error.detail}") from error
-    finally:
-        connection.close()
     if response.status >= HTTPStatus.BAD_REQUEST:
         raise error_of(response)
     return response

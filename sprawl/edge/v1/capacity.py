@@ -7,13 +7,13 @@ from functools import partial
 from typing import Annotated, Final, cast
 
 from msgspec import Meta
-from starlette.datastructures import QueryParams
 
 from sprawl.broker.capacity import cluster_plan
 from sprawl.broker.pacing import paced
 from sprawl.common.api_types import Query
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.derivation import endpoint
+from sprawl.edge.request.query import QueryParams
 from sprawl.edge.schemas import capacity as schemas
 from sprawl.errors import InvalidRequest, NotAvailable
 from sprawl.limits import (

@@ -3,7 +3,6 @@
 from typing import Annotated, Final, cast, get_args
 
 from msgspec import Meta, to_builtins
-from starlette.datastructures import QueryParams
 from starlette.responses import Response
 
 from sprawl.broker.effects.model import Count, Effects, Subject
@@ -22,6 +21,7 @@ from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call, Changed
 from sprawl.edge.request.derivation import endpoint
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
+from sprawl.edge.request.query import QueryParams
 from sprawl.edge.schemas.job_batches import (
     JobBatchCancellation,
     JobBatchDetails,

@@ -2,8 +2,9 @@
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import AsyncIterator, Sequence
-from itertools import batched
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Final
 
 import orjson
@@ -23,7 +24,8 @@ _log: Final = logging.getLogger("sprawl.edge")
 _LOOKUPS_AT_ONCE: Final = 32
 _CHUNK_BYTES: Final = 64 * KIB
 
-_Ended = asyncio.Queue[tuple[int, Report | SprawlError | None]]
+_Result = Report | SprawlError | None
+"""The end of one wait. None means that the node stops."""
 
 
 def wait(call: Call) -> Response:
@@ -34,58 +36,85 @@ def wait(call: Call) -> Response:
 
 
 async def _lines(call: Call, request: WaitRequest) -> AsyncIterator[bytes]:
-    loop, ended, left_count = asyncio.get_running_loop(), _Ended(), len(request.jobs)
-    deadline_s, chunk = loop.time() + request.wait_s, bytearray()
-    waiting = call.broker.spawn("edge.job-waits", _wait_for_all(call, request.jobs, ended))
+    loop, left_count, chunk = asyncio.get_running_loop(), len(request.jobs), bytearray()
+    waits = _Waits(call)
+    timer = loop.call_later(request.wait_s, waits.expire)
     try:
         with call.context.histories.counting(call.client_name, left_count):
-            # The head of the response tells the client that the node has accepted the request.
-            yield b""
-            while left_count:
-                if ended.empty():
-                    try:
-                        async with asyncio.timeout_at(deadline_s):
-                            index, result = await ended.get()
-                    except TimeoutError:
-                        return
+            await waits.start(request.jobs)
+            while left_count and (waits.ended or not waits.is_expired):
+                if waits.ended and len(chunk) < _CHUNK_BYTES:
+                    index, result = waits.ended.popleft()
+                    left_count -= 1
+                    if result is not None:
+                        line = await _describe(call, index, result)
+                        chunk += orjson.dumps(line, default=str, option=orjson.OPT_APPEND_NEWLINE)
                 else:
-                    index, result = ended.get_nowait()
-                left_count -= 1
-                if result is not None:
-                    line = await _describe(call, index, result)
-                    chunk += orjson.dumps(line, default=str, option=orjson.OPT_APPEND_NEWLINE)
-                if ended.empty() or len(chunk) >= _CHUNK_BYTES:
+                    # The head of the response tells the client that the node has accepted the request.
                     yield bytes(chunk)
                     chunk.clear()
+                    await waits.wait()
+            call.response_body.end_with(bytes(chunk))
     finally:
-        waiting.cancel()
+        timer.cancel()
+        waits.cancel()
 
 
-async def _wait_for_all(call: Call, jobs: Sequence[AwaitedJob], ended: _Ended) -> None:
-    limiter, table_epoch = asyncio.Semaphore(_LOOKUPS_AT_ONCE), call.view.cluster.table_epoch
-    now_ns = call.view.now_ns()
+class _Waits:
+    """The tasks that wait for the jobs of one request. ``ended`` has their unread results."""
 
-    async def wait_for(index: int, job: AwaitedJob) -> None:
-        began_ns = now_ns - int(job.waited_s * SECOND_NS) if job.waited_s else 0
+    def __init__(self, call: Call) -> None:
+        self.ended: Final[deque[tuple[int, _Result]]] = deque()
+        self.is_expired = False
+        self._call: Final = call
+        self._table_epoch: Final = call.view.cluster.table_epoch
+        self._started_ns: Final = call.view.now_ns()
+        self._changed: Final = asyncio.Event()
+        self._tasks: Final[list[asyncio.Task[None]]] = []
+
+    async def start(self, jobs: Sequence[AwaitedJob]) -> None:
+        """Start the waits, and let other work run between groups of them."""
+        loop, is_large = asyncio.get_running_loop(), len(jobs) > _LOOKUPS_AT_ONCE
+        limiter = asyncio.Semaphore(_LOOKUPS_AT_ONCE) if is_large else nullcontext()
+        for index, job in enumerate(jobs):
+            if index and not index % _LOOKUPS_AT_ONCE:
+                await asyncio.sleep(0)
+            work = self._wait_for(index, job, limiter)
+            self._tasks.append(asyncio.Task(work, loop=loop, eager_start=True))
+
+    async def wait(self) -> None:
+        """Return once there is a result, or the request's time has passed."""
+        if not (self.ended or self.is_expired):
+            self._changed.clear()
+            await self._changed.wait()
+
+    def expire(self) -> None:
+        self.is_expired = True
+        self._changed.set()
+
+    def cancel(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def _wait_for(
+        self, index: int, job: AwaitedJob, limiter: AbstractAsyncContextManager[object]
+    ) -> None:
+        call = self._call
+        began_ns = self._started_ns - int(job.waited_s * SECOND_NS) if job.waited_s else 0
         target = MessageTarget(
             job.id, job.topic, job.subscription, job.idempotency_key, began_ns=began_ns
         )
+        result: _Result
         try:
             report = await wait_for_end(call, target, limiter)
-            ended.put_nowait((index, None if report.can_wait else report))
+            result = None if report.can_wait else report
         except SprawlError as error:
-            ended.put_nowait((index, await _confirmed(call, error, table_epoch)))
+            result = await _confirmed(call, error, self._table_epoch)
         except Exception:  # noqa: BLE001 - any unexpected error is logged and becomes a 500
             _log.exception("request failed", extra={"path": call.url_path})
-            ended.put_nowait(
-                (index, InternalError("internal error; see the node's log for details"))
-            )
-
-    async with asyncio.TaskGroup() as group:
-        for some in batched(enumerate(jobs), _LOOKUPS_AT_ONCE, strict=False):
-            for index, job in some:
-                group.create_task(wait_for(index, job))
-            await asyncio.sleep(0)
+            result = InternalError("internal error; see the node's log for details")
+        self.ended.append((index, result))
+        self._changed.set()
 
 
 async def _confirmed(call: Call, error: SprawlError, table_epoch: int) -> SprawlError:
