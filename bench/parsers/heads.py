@@ -6,8 +6,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+from bench.api_node import ACCEPTED
 from bench.parsers.documents import MARGIN_BYTES, nested
-from bench.parsers.target import ACCEPTED, EITHER, Case, Target
+from bench.parsers.target import EITHER, Case, Target
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.request.endpoint import Endpoint
 from sprawl.limits import HEAD_BYTES_MAX, HEADERS_COUNT_MAX, REQUEST_LINE_BYTES_MAX

@@ -12,9 +12,10 @@ from uuid import UUID
 
 from kio.index import load_request_schema
 
+from bench.api_node import ACCEPTED, TIMEOUT_S
 from bench.parsers.documents import MARGIN_BYTES
 from bench.parsers.messages import dense_batch
-from bench.parsers.target import ACCEPTED, CLOSED, SAMPLE_RATIO, TIMEOUT_S, Case, Target
+from bench.parsers.target import CLOSED, SAMPLE_RATIO, Case, Target
 from sprawl import limits
 from sprawl.kafka.codec import Field, encode_struct, fields_of
 from sprawl.kafka.topic_ids import topic_uuid

@@ -8,8 +8,9 @@ from typing import Any, Final
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 from msgspec import msgpack
 
+from bench.api_node import ACCEPTED
 from bench.parsers.documents import MARGIN_BYTES, VALUES, array, fields, numbered
-from bench.parsers.target import ACCEPTED, REJECTED, Case, Target
+from bench.parsers.target import REJECTED, Case, Target
 from sprawl import limits
 from tests.support.api.imports import IMPORT, SOURCE
 

@@ -8,8 +8,9 @@ from typing import Final
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
+from bench.api_node import ACCEPTED, TIMEOUT_S
 from bench.parsers.documents import MARGIN_BYTES, VALUES, array, fields, nested
-from bench.parsers.target import ACCEPTED, CLOSED, EITHER, REJECTED, TIMEOUT_S, Case, Target
+from bench.parsers.target import CLOSED, EITHER, REJECTED, Case, Target
 from sprawl.limits import MIB, PAYLOAD_BYTES_MAX, PULL_MESSAGES_MAX
 
 _SIZE: Final = PAYLOAD_BYTES_MAX - MARGIN_BYTES

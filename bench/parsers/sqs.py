@@ -4,8 +4,9 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final
 
+from bench.api_node import ACCEPTED
 from bench.parsers.documents import MARGIN_BYTES, VALUES, array, fields, nested
-from bench.parsers.target import ACCEPTED, EITHER, REJECTED, Case, Target
+from bench.parsers.target import EITHER, REJECTED, Case, Target
 from sprawl.limits import COLD_BODY_BYTES_MAX, SQS_BODY_BYTES_MAX, SQS_MESSAGE_BYTES_MAX
 
 _ENTRIES: Final = partial(array, b'{"Id":"#"}')

@@ -34,7 +34,7 @@ from sprawl.sqs.call import ACCOUNT, Call, Result, SqsError, invalid
 from sprawl.sqs.url_scheme import is_plain_host, is_proxied_https
 from sprawl.util.decoding import prepared
 
-_ACTIONS: Final[dict[str, tuple[type, Callable[[Call, Any], Awaitable[Result]]]]] = {
+ACTIONS: Final[dict[str, tuple[type, Callable[[Call, Any], Awaitable[Result]]]]] = {
     "CreateQueue": (queues.CreateQueue, queues.create_queue),
     "GetQueueUrl": (queues.CreateQueue, queues.get_queue_url),
     "DeleteQueue": (queues.OfQueue, queues.delete_queue),
@@ -252,9 +252,9 @@ async def _run_action(call: Call, target: str, body: bytes) -> Result:
     if action in ("AddPermission", "RemovePermission"):
         message = "Sprawl has no policies; give each client a token with its rights"
         raise SqsError("UnsupportedOperation", message)
-    if action == target or action not in _ACTIONS:
+    if action == target or action not in ACTIONS:
         raise SqsError("InvalidAction", f"{target[:100]!r} is not an action of SQS")
-    fields, handler = _ACTIONS[action]
+    fields, handler = ACTIONS[action]
     try:
         request = msgspec.json.decode(body, type=cast("Any", prepared(fields)))
     except msgspec.ValidationError as error:
