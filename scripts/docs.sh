@@ -4,6 +4,7 @@ set -euo pipefail
 here=$(dirname "$0")
 "$here/setup.sh" dev
 . "$here/lib.sh"
-for script in native_limits client_settings reference; do # each imports what the earlier ones write
+scripts/javascript.sh build # client_reference reads the JavaScript client with its compiler
+for script in native_limits client_settings reference client_reference; do # each imports what the earlier ones write
   "$VENV/bin/python" "scripts/$script.py" "$@"
 done

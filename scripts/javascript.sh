@@ -15,7 +15,7 @@ fi
 $client/node_modules/.bin/tsc --project $client
 if [ "${1:-build}" = lint ]; then
   $client/node_modules/.bin/eslint --config $client/eslint.config.js --max-warnings 0 \
-    $client/src $client/eslint.config.js tests/clients tests/compat/*.mjs examples/express_app.mjs bench/job_cost bench/job_requests bench/jobs bench/queues bench/request_costs bench/soak
+    $client/src $client/eslint.config.js $client/describe-api.mjs tests/clients tests/compat/*.mjs examples/express_app.mjs bench/job_cost bench/job_requests bench/jobs bench/queues bench/request_costs bench/soak
   $client/node_modules/.bin/tsc --project sprawl/console
   $client/node_modules/.bin/eslint --config sprawl/console/eslint.config.mjs --max-warnings 0 \
     sprawl/console

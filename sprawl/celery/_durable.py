@@ -9,6 +9,9 @@ Operators manage a queue through step 0. Consumers apply its pause and settings 
 Subscriptions cannot share a limit, so consumers move the messages of a limited queue through step 0
 (``_forwarding``). A limit per key needs each key's whole backlog there, so publishers then use only it,
 and the broker orders the messages by their priority header.
+
+An idle worker reads the list of steps once a second, so it notices new steps and edits within about
+two.
 """
 
 import time

@@ -4,6 +4,13 @@ Celery acknowledges such a task when it starts, but only an ack can carry the ou
 a history, the worker therefore reports the start instead, and holds the ack until the task ends. If
 the worker dies, the task is redelivered. The next worker finds in the history that a worker has lost
 it, and acknowledges it with an error without running it.
+
+| Event | The worker |
+|---|---|
+| The task has run for 5 ms | Reports the start, and pulls for the freed share of the prefetch limit |
+| It exits while the task runs | Acknowledges the task with ``WorkerLostError`` |
+| The previous attempt timed out, and its consumer's name is unknown or starts with ``celery@`` | The same |
+| That attempt was requeued, or another kind of consumer had it | Runs the task |
 """
 
 import asyncio

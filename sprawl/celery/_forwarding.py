@@ -8,6 +8,8 @@
 A message is acknowledged after its copy is stored. If that is interrupted, the next copy has the same
 idempotency key. A message that step 0 rejects becomes a dead letter. A consumer that may not publish to
 step 0 leaves the other steps to the consumers that may.
+
+The original's ack has a ``Retry`` error, so that a status follows the copy.
 """
 
 import asyncio

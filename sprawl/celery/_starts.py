@@ -2,6 +2,8 @@
 
 Celery has no hook that can hold a task back once the pool has room for it, so this wraps the pool's
 ``apply_async``. The broker may have to confirm a start, and a task whose lease has ended is dropped.
+
+A task with a custom ``Strategy`` counts as started when it is received.
 """
 
 from collections.abc import Callable, Mapping

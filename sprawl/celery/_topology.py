@@ -3,6 +3,9 @@
 A durable queue has its own topics (``_durable``), and publishers route to it. A temporary
 (exclusive or auto-delete) queue has none, because nothing would delete them after a crash. It
 consists of expiring subscriptions to the topics of its exchanges.
+
+They are deleted when the last consumer disconnects. After a crash, they last for the queue's
+``expires``: by default a minute, or a day if they may hold ``rpc://`` results.
 """
 
 import os

@@ -11,6 +11,11 @@ has passed a check on a new one, its idempotent requests are resent once.
 
 The clients of a process share their checks of a node. Otherwise each waiting worker would send
 far more checks than polls.
+
+A check starts after 1.5 s of silence and times out after another 1.5 s. If a shared one has not
+passed after 0.25 s, each client sends its own. Only requests that are safe to repeat are resent,
+and none if ``tries_max`` is 1. A pull without explicit acks is not, because its messages would be
+lost.
 """
 
 import asyncio

@@ -1,4 +1,8 @@
-"""The base class that makes the client's results convertible to JSON."""
+"""The client's results are convertible to JSON.
+
+A FastAPI route can return a ``Receipt`` or any other result, and ``dict(result)`` has its fields as
+JSON values. A ``Message`` is the exception, because its payload is bytes.
+"""
 
 from collections.abc import Iterator
 from typing import Any

@@ -2,10 +2,35 @@
 
 This is a state machine without I/O or a clock. The worker and the Celery transport run it through
 ``_puller``. ``clients/js/src/scheduler.ts`` is a port, and both must pass the scenarios in
-``tests/clients/scheduler_scenarios.json``. ``docs/design/clients.md`` gives the reasons for the rules.
+``tests/clients/scheduler_scenarios.json``.
 
 A source with a backlog is pulled without waiting, and lower priorities wait for that pull. An empty
 source has a long poll, which holds up nothing. Either request carries the pending acks.
+
+A waiting worker therefore sends one request per job. The node applies a poll's acks at once, and
+reports their results when the poll ends. An explicit ``ack()`` is always a request of its own,
+because the application can await it.
+
+| Rule | Reason |
+|---|---|
+| If a poll is waiting, an ack opens another for the freed capacity, up to four | It replaces both the ack's request and the next poll |
+| Of the polls that end empty, only the last is renewed | An idle subscription needs one |
+| An ack goes alone if its lease could end during the poll | A stale ack must be repeated at once |
+| Polls stop after a second without capacity | Another worker could start their jobs |
+| A full poll for one job is a backlog only many times in a row, or if another source competes | Otherwise each job would cause an empty pull |
+| Acks wait up to a second for a pending pull or a prefetched batch | They share the next pull's commit |
+| If little capacity is free after a full pull, the next waits up to half a round trip | Otherwise small and large pulls alternate |
+
+The Celery transport differs in these rules:
+
+| Rule | Reason |
+|---|---|
+| Celery's prefetch limit is the capacity, and there is no window | The application sets it |
+| A worker with one process, or a Kombu consumer, has one request at a time per queue | Tasks arrive in order |
+| Otherwise, with a third of that limit free, a backlog is pulled although a pull is pending | A pull waits for a commit as well as a round trip |
+| A response waits up to 20 ms for that of an earlier pull | Parallel tasks start nearly in order |
+| Queues of one priority take turns, and a lower priority waits for an empty response | As on Redis |
+| A pull holds up other queues for at most a second | Its queue may be unavailable |
 """
 
 import math

@@ -17,6 +17,12 @@ if TYPE_CHECKING:
     type TextLike = (
         str | Enum | UUID | Decimal | date | time | tzinfo | PurePath | IPv4Address | IPv6Address
     )
+    """Text, or a value that is sent as its text, also in filters and in JSON.
+
+    An enum member needs a ``str`` value, as in Django's ``TextChoices``. A date or a time is sent in
+    ISO 8601. Django's lazy and safe strings are accepted too. Names of topics, subscriptions and
+    headers can be any subclass of ``str``.
+    """
 else:
     TextLike = str  # Avoids the imports at run time.
 

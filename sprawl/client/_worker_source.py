@@ -1,4 +1,22 @@
-"""A worker's requests to one subscription, and its record of the acks that are not confirmed."""
+"""A worker's requests to one subscription, and its record of the acks that are not confirmed.
+
+Every pull has the headers ``Prefetch: true`` and ``Pull-Id``, so neither a crash nor a lost
+response costs an attempt of a job that has not started. To stop a poll, the worker repeats its
+``Pull-Id`` with ``wait_s: 0``, because closing the connection could strand leased jobs. A failed
+poll is repeated without a wait, so that ``outage_timeout_s`` includes no healthy wait. A poll's
+stale ack causes no warning, because a node forwards the poll again after a failover, with acks that
+may have been applied.
+
+| Event | The worker |
+|---|---|
+| A job has ``confirm_start``, or its response took half a lease | Sends ``started`` once a handler is free, and waits for ``ok`` |
+| Such a job finishes | Acks it before the next job starts, which could crash the worker |
+| A finished job returns because its lease expired | Acks it without running the handler again |
+| A late extension is stale | Stops the handler with ``lease_lost``, and keeps extending until it ends |
+| That handler ends | Sends a nack that counts, because a late ``untried`` one would refund the attempt |
+| No node responds | Lets the handler run, because a restart keeps its lease and a late ack withdraws its dead letter |
+| A handler times out | Nacks the job at once, because a hung handler would block its key forever |
+"""
 
 import asyncio
 from collections.abc import Callable, Sequence

@@ -3,6 +3,9 @@
 Only retryable errors are retried. An unreachable or unavailable node is skipped at once, and
 backoff starts after every node has been tried. One deadline covers all attempts. If any attempt has
 an unknown outcome, so does the final error. A purge, a seek or an undelete is not retried then.
+
+A resent publish states its age in ``Prefer: resend=SECONDS``, in case the topic's deduplication
+window is shorter.
 """
 
 import asyncio

@@ -71,6 +71,9 @@ class ConsumingMethods(ClientBase):
     ) -> lazy.subscription.Subscription:
         """Create a consumer for a subscription (a work queue).
 
+        An existing subscription keeps its settings. Opening it raises ``Conflict`` if it has
+        another ``ack`` mode or reads none of ``topics``.
+
         Args:
             name: Subscription name.
             topics: Topics or patterns with which to create the subscription. If omitted, the
@@ -122,6 +125,53 @@ class ConsumingMethods(ClientBase):
         A message is acknowledged when the handler returns, and retried on the subscription's
         ``retry`` schedule when it raises. Its lease is extended in the meantime.
 
+        An existing subscription keeps its position. The worker raises ``Conflict`` if it reads none
+        of ``topics``. With ``update``, the settings that you do not pass stay, and the worker that
+        starts last decides.
+
+        ## Priorities
+
+        A worker with several subscriptions takes its next message from the first one that has any.
+        So that none starves, the second also gets one message for every 10 from the first, the
+        third one for every 20 from those before it, and so on. They share ``concurrency`` and the
+        options.
+
+        ## Prefetch
+
+        A worker prefetches quick jobs, and releases them if handlers slow down. A job uses no
+        attempt until it starts, even if the worker crashes. A crash repeats the jobs that finished
+        since the last pull.
+
+        A running job is reported with its first progress value, or within about a second. From then
+        on, the attempt counts and has a history record even if the worker is killed. If the worker
+        is killed or frozen before that and another worker gets the job, the attempt is not counted.
+        That happens once per job at most.
+
+        A cancellation or a pause recalls prefetched jobs. Before a worker starts a job that has
+        waited for over 50 ms and six round trips, it checks its whole buffer in one request. A job
+        that starts sooner is stopped like any running one. ``subscription`` and Celery check their
+        buffers once a second.
+
+        Prefetching is off with ``max_rate``, ``max_in_flight_per_key`` or a ``max_in_flight`` below
+        1,000. With ``fair``, it is off once the worker has received a message with a key or a
+        priority. A running worker notices such an edit within about 10 s.
+
+        ## Final failures
+
+        An attempt is final if it fails as attempt ``max_attempts``, if the handler calls ``term``,
+        or if it fails a request. After the handler's own ``term`` or ``nack``, ``on_final_failure``
+        gets a ``JobRejected`` with the reason. The hook has 30 seconds. If it fails, the worker
+        logs the error and the message still becomes a dead letter.
+
+        The hook is not called if the worker crashes during the last attempt or cannot decrypt the
+        message, and a worker can take 10 seconds to notice an edit of ``max_attempts``. To act on
+        every dead letter, run a worker on the dead-letter topic instead.
+
+        A reason with its traceback has at most 1,024 characters. It names files, lines and
+        functions, but no variables. Tracebacks are off by default, because they change the
+        ``dead-letter-reason`` header, which redrive filters match exactly. Encrypted messages get
+        none.
+
         Args:
             name: Subscription name, or several in order of priority, highest first.
             handler: A coroutine function, or a plain function, which runs in a thread.
@@ -140,7 +190,8 @@ class ConsumingMethods(ClientBase):
             on_final_failure: Called with the message and the exception when an attempt makes the
                 message a dead letter. A coroutine function, or a plain one, which runs in a thread.
             keep_traceback: Append the innermost frames of that exception to the dead letter's reason.
-            store_results: Keep what the handler returns, up to 1 MiB, in the subscription's history.
+            store_results: Keep what the handler returns, up to 1 MiB, and the error of each
+                failed attempt in the subscription's history.
             **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``, and
                 ``history`` to true.
 

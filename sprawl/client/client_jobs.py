@@ -45,7 +45,14 @@ class JobMethods(ClientBase):
     ) -> lazy.job_status.JobStatus:
         """Wait until a job is final, whatever its outcome. Its subscription must keep a history.
 
-        All calls of ``wait`` and ``result`` share a few connections.
+        A timeout or a cancelled task ends only the wait. A timeout takes up to half a second more
+        to get the job's ``state`` for its ``members``, and omits that if many waits time out
+        together.
+
+        The calls of ``wait`` and ``result`` on one event loop, or in all threads of a blocking
+        client, share 16 connections that no other request uses. More than about 16,000 waits can
+        use more. While all are busy, a new wait is sent after 5 to 250 ms. Waits continue through a
+        failover.
 
         Args:
             job: Its receipt, or any of its ids.
@@ -78,6 +85,9 @@ class JobMethods(ClientBase):
     ) -> Any:
         """Wait for a job to finish, and return its result. Its subscription must keep a history.
 
+        The job's worker needs ``store_results=True``. A completed job batch without a final job
+        returns None.
+
         Args:
             job: Its receipt, or any of its ids.
             timeout_s: Time to wait, including the job's retries.
@@ -90,11 +100,12 @@ class JobMethods(ClientBase):
             The handler's result: bytes unchanged, and any other value as decoded JSON.
 
         Raises:
-            HandlerFailed: The job was dead-lettered, cancelled or skipped, or its result is an
-                error. See ``members["state"]``.
+            HandlerFailed: The job was dead-lettered, cancelled, skipped, filtered or replaced, is
+                a held job batch, or its result is an error. See ``members["state"]``.
             Timeout: It has not finished in time. It may still do so.
             Conflict: The job was acknowledged without a result (code ``result_not_stored``), its
-                subscription keeps no history, or the id or the subscription is ambiguous.
+                subscription keeps no history (``subscription_conflict``), or the id or the
+                subscription is ambiguous.
             NotFound: The job or the subscription does not exist.
             Expired: No record of the job is left.
         """
@@ -112,6 +123,9 @@ class JobMethods(ClientBase):
         topic: str | None = None,
     ) -> lazy.job_timeline.SignalReceipt:
         """Send a signal to a job. It is stored until one of the job's waits receives it.
+
+        The retries of one call store one signal. Pass ``id`` if the application can repeat the
+        call.
 
         Args:
             job: Its receipt, or any of its ids.
@@ -168,6 +182,8 @@ class JobMethods(ClientBase):
         wait_for_publish: bool | None = None,
     ) -> AsyncIterator[lazy.job_steps.OutputEvent]:
         """Follow a job's output until the job ends. It resumes after a lost connection.
+
+        The iterator raises after five minutes without a node.
 
         Args:
             job: Its receipt, or any of its ids.
@@ -250,6 +266,8 @@ class JobMethods(ClientBase):
         dry_run: bool = False,
     ) -> lazy.cancellation.Cancellation:
         """Cancel a waiting message, or tell the worker of a running one to stop.
+
+        With a receipt, a credential that may only publish can cancel its own job.
 
         Args:
             message_id: Its receipt, its id, or its idempotency key, which can then be reused.

@@ -50,6 +50,12 @@ class PublishingMethods(ClientBase):
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
+        Payloads, keys and header values are bytes, text or another ``TextLike``. Other types,
+        including ``int``, raise ``TypeError``. ``json`` accepts Pydantic models (with their
+        aliases), dataclasses, datetimes, UUIDs and decimals. NaN and infinity become ``null``.
+
+        Only this method and ``outbox.add`` can replace a job.
+
         Args:
             topic: Topic name.
             data: Payload. Text is encoded as UTF-8.
@@ -164,6 +170,10 @@ class PublishingMethods(ClientBase):
 
         Order is preserved within each partition. The batch is not atomic.
 
+        A message that is too large for the topic, or that reuses an idempotency key with different
+        content, fails alone. Like a producer, this call retries a batch for 120 s, whatever the
+        client's ``timeout_s`` is.
+
         Args:
             topic: Topic name.
             messages: Payloads, or ``Outgoing`` objects for messages with metadata.
@@ -233,6 +243,8 @@ class PublishingMethods(ClientBase):
         Call its ``publish`` method inside ``async with``. The messages are sent when the block ends,
         and discarded if it raises. Leaving the block raises ``SprawlError`` if the commit fails;
         the error's ``outcome`` says whether the transaction may have committed.
+
+        Header values must be UTF-8.
 
         Args:
             idempotency_key: Deduplicates the transaction within the longest deduplication window

@@ -2,6 +2,8 @@
 
 When a topic's partition count changes, a key may map to another partition. New batches then wait
 until the earlier ones have completed, so the messages of a key are still appended in order.
+
+If a topic is recreated with fewer partitions, the messages for the missing ones are rerouted.
 """
 
 import asyncio

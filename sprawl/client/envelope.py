@@ -1,4 +1,4 @@
-"""Encrypt and decrypt payloads in the envelope format of ``docs/design/clients.md``.
+"""Encrypt and decrypt payloads in the envelope format of ``docs/design/formats.md``.
 
 HPKE is too slow to run per message, so one wrapped data key serves many messages. Nonces come from
 the operating system on every call. There is no counter or buffer for a fork or a second thread to

@@ -35,6 +35,7 @@ class Job(msgspec.Struct, frozen=True, gc=False):
     """A member or the final job of a job batch.
 
     The fields are the arguments of ``Client.publish``, except that header values must be UTF-8.
+    A handler gets a ``LeasedMessage``, not this class.
     """
 
     topic: str

@@ -2,7 +2,15 @@
 
 The waits that begin in one loop iteration share a request. A job cannot be added to an open request, so
 while all connections are busy, new waits are held briefly and then merged with open requests.
-``clients/js/src/job-waiter.ts`` has the same rules, and ``docs/design/clients.md`` gives their reasons.
+``clients/js/src/job-waiter.ts`` has the same rules.
+
+- A request often ends during the hold, and larger groups need fewer merges.
+- A merge closes two requests of similar size and sends their unfinished jobs in one, so a few new
+  waits do not cause hundreds of old ones to be resent.
+- A job with a retryable error is sent again within a second, while the others keep waiting.
+- A request is closed once only withdrawn waits are left, which frees the node's waiters.
+- After 404 ``not_found``, each wait polls ``:status`` instead. A node of 0.7.0 has no shared waits,
+  and the client must survive a rollback.
 """
 
 import asyncio

@@ -3,6 +3,10 @@
 Discovery runs in the background and never delays a publish. A leader is used only after it has
 confirmed its cluster id, because behind a proxy its advertised address may be unreachable or belong
 to another cluster.
+
+It starts after a client's first few publishes. Any node accepts any message, so the configured URLs
+stay in use behind a TLS proxy or with a path prefix. With TLS, a leader's certificate must cover
+its advertised address or the host name in the client's URL.
 """
 
 import asyncio

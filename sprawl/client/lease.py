@@ -348,6 +348,9 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
     settled, and None if a lost response leaves this unknown. The future raises ``SprawlError`` if
     the request fails.
 
+    For the annotation of a handler, import it from ``sprawl.client`` for an ``async`` function, and
+    from ``sprawl.client.sync`` for a plain one.
+
     Attributes:
         attempt: Delivery attempt, starting at 1.
         lease: The lease, which the client extends while the message is referenced.
@@ -358,7 +361,10 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     @property
     def job_id(self) -> str:
-        """The job's identity, which is the same in every attempt and after a redrive."""
+        """The job's identity, which is the same in every attempt and after a redrive.
+
+        It is ``id``, or for a redriven copy the id of the original.
+        """
         return self.lease.original_id or self.id
 
     @property

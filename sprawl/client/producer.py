@@ -48,8 +48,23 @@ _WARNING_INTERVAL_S: Final = 10.0
 class Producer(Collector[Batch]):
     """Collects messages into batches. Create one with ``Client.producer``.
 
-    Leaving an ``async with`` block flushes and closes the producer, also after an exception. Only
-    ``abort`` discards messages. A producer serves one event loop at a time.
+    It waits for ``linger_ms`` or up to ``max_batch_bytes``, and then sends one batch per
+    partition, with several in flight. It retries a batch for 120 s, and a rejected message fails
+    alone. A message without a key is partitioned by its idempotency key, or else round-robin by
+    batch. A message's timestamp is the time its batch was opened. A producer serves one event loop
+    at a time, and notices added partitions within 30 s.
+
+    | ``on_full`` | Behaviour at ``max_in_flight`` pending messages |
+    |---|---|
+    | ``block`` | ``publish`` and ``ready`` wait; ``publish_nowait`` raises ``QueueFull``, or waits in ``sync`` |
+    | ``raise`` | The call raises ``QueueFull`` |
+    | ``drop`` | The delivery fails with ``QueueFull``, and ``dropped_count`` increases |
+
+    Leaving an ``async with`` block flushes and closes the producer, also after an exception.
+    Failures outside a flush are logged, at most once every 10 seconds and at shutdown.
+    ``docs/client.md#shut-down-without-losing-messages`` has the other ways in which a producer
+    ends. Republishing messages whose idempotency keys are already stored returns their original
+    receipts, at the cost of one request per message.
 
     Attributes:
         dropped_count: Number of messages dropped because of ``on_full="drop"``.

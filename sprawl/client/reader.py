@@ -59,9 +59,28 @@ class _Page(NamedTuple):
 class Reader:
     """An iterator over a topic or pattern. Create one with ``Client.read``.
 
-    Unless gaps are skipped, iteration raises ``Expired`` for messages removed by retention,
-    ``LogDamaged`` for lost messages, and ``NotFound`` when the topic is deleted or recreated. The
-    first two carry the position after the gap in ``members["cursor"]``.
+    Once a following reader has started, it retries through an outage of any length, and logs
+    warnings. Without the ``compression`` extra, a reader that receives a snappy or lz4 batch
+    switches to JSON responses.
+
+    | Gap | Error |
+    |---|---|
+    | Retention removed unread messages | ``Expired`` |
+    | The cursor points to data that a restore rolled back | ``Expired`` (``cursor_diverged``) |
+    | Data on disk or in the bucket is corrupt or missing | ``LogDamaged`` (``damaged``) |
+    | A crash lost messages with ``memory`` durability | ``LogDamaged`` (``lost_tail``) |
+
+    The reader returns the messages before a gap, then raises, and ``cursor`` stays before the gap.
+    Continue from ``"cursor:" + error.members["cursor"]``, or pass ``on_gap="skip"``.
+
+    | The topic | The reader | With ``on_gap="skip"`` |
+    |---|---|---|
+    | Gets more partitions | Reads them from their start | The same |
+    | Is deleted | Raises ``NotFound`` | Logs a warning and waits, if following |
+    | Is undeleted | Continues from its cursor | The same |
+    | Is recreated | Raises ``NotFound`` once, then reads the new topic | Counts a gap and reads it |
+
+    A pattern reader follows all of these changes without an error.
 
     With encryption, iteration raises ``DecryptionFailed`` in place of a message that cannot be
     decrypted. ``cursor`` stays before that message, and iterating again continues after it.

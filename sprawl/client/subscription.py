@@ -50,6 +50,12 @@ class Subscription:
     unsettled messages immediately. After an exception, those that the application has received
     follow the ``retry`` schedule instead.
 
+    The client extends a message's lease while the application references it, so an abandoned
+    message is redelivered. Only the messages that the application has received use an attempt, also
+    if the process crashes. Concurrent acks share a request, so use several tasks or
+    ``asyncio.gather`` for throughput. Only a cancellation or a lost lease sets a message's
+    ``is_stopping``.
+
     Attributes:
         name: Subscription name.
         gaps_count: Number of offset ranges that were removed before they were settled.

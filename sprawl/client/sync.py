@@ -1,7 +1,14 @@
-"""The blocking client, with the same API as ``sprawl.client``.
+"""``sprawl.client.sync`` is the blocking form of ``sprawl.client``.
 
-Each ``Client`` runs an asyncio client on a private event loop in a daemon thread. Calls from any
-thread are submitted to that loop and wait for the result.
+It has the same classes and methods without ``await``, and its objects can be shared between
+threads. Each ``Client`` runs an asyncio client on a private event loop in a daemon thread, so
+Python issues a ``DeprecationWarning`` when the process forks. Frequent calls to ``publish`` bypass
+that thread, on up to four more connections per node.
+
+The client works after ``gevent.monkey.patch_all()`` with gevent 21.1 or later, and under gunicorn's
+gevent worker with or without ``--preload``. A call suspends only its greenlet, and
+``gevent.Timeout`` cancels it. Plain handlers and token functions run as greenlets, and can use
+Django's ORM. Leases are extended even while a greenlet does not yield. eventlet is not supported.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

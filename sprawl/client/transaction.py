@@ -47,7 +47,6 @@ class _TransactionBuffer:
         self._size = len(_BODY_TEMPLATE)
         self._has_ended = False
         self.receipts: list[Receipt] = []
-        """One receipt per message, in order, once the transaction has committed."""
 
     def publish(
         self,
@@ -116,7 +115,11 @@ class _TransactionBuffer:
 
 
 class Transaction(_TransactionBuffer):
-    """Messages that are stored together or not at all, returned by ``Client.transaction``."""
+    """Messages that are stored together or not at all, returned by ``Client.transaction``.
+
+    Attributes:
+        receipts: One receipt per message, in order, once the transaction has committed.
+    """
 
     async def __aenter__(self) -> Self:
         self._require_open()

@@ -53,7 +53,56 @@ _UNWIND_WAIT_S: Final = 2.0
 class Worker:
     """Processes a subscription's messages. Create one with ``Client.worker``.
 
-    A worker that is constructed without a ``runner`` has no handler timeout, spans or replies.
+    | Event | The worker |
+    |---|---|
+    | The broker is unreachable, also at startup | Logs a warning and retries for ``outage_timeout_s`` |
+    | The handler is running | Extends the lease, without a time limit |
+    | It raises or calls ``sys.exit``, or decryption fails | Logs the error and nacks the message |
+    | It runs longer than ``timeout_s`` | Cancels it if possible, logs a ``TimeoutError``, and nacks |
+    | It calls ``nack`` or ``term`` | Keeps that result; a rejected nack fails the attempt |
+    | It blocks the process past its lease | Extends or acks late, unless another worker has the job |
+    | The lease is lost, or the job is cancelled | Stops the handler; see below |
+    | SIGTERM, Ctrl-C or ``stop`` | Stops pulling, sets ``is_stopping`` and waits for running handlers |
+    | ``drain_timeout_s`` passes, or a second signal | Interrupts them, and releases their messages without using an attempt |
+    | The subscription is deleted, or ``outage_timeout_s`` passes | Waits for running handlers and raises |
+
+    Both clients accept both kinds of handler. An ``async`` handler must not block the event loop. A
+    plain function runs in a thread, and gets a message with blocking methods.
+
+    ## Stopping handlers
+
+    | ``stop_reason`` | An ``async`` handler | A plain handler | If it raises |
+    |---|---|---|---|
+    | ``cancelled`` | Is cancelled | Keeps running | The job is cancelled |
+    | ``lease_lost`` | Is cancelled | Keeps running | The attempt counts |
+    | ``shutdown`` | Is cancelled after ``drain_timeout_s`` | Gets ``JobStopped`` then | ``JobStopped`` releases the job without using an attempt |
+    | ``timeout`` | Is cancelled | Keeps running | The attempt fails |
+
+    A cancellation reaches the handler within two seconds. After a cancellation or a shutdown, a
+    handler that returns has its job acknowledged.
+
+    At ``timeout_s``, the worker fails the attempt of a plain handler and abandons it. The same
+    happens to an ``async`` one that still runs two seconds later. An abandoned handler no longer
+    counts towards ``concurrency``, and its ``ack``, ``nack`` and ``term`` return False. It can
+    overlap the retry and the next job with its key. When more than 100 handlers are stuck like
+    this, ``run`` raises ``Timeout``.
+
+    At a shutdown, an interrupted plain handler has two seconds to run its ``finally`` blocks. A
+    thread that is blocked outside the interpreter, as in ``time.sleep`` or a socket read, gets the
+    exception only when that call returns. The worker then logs a warning, and releases the job when
+    the thread ends or the process exits. After SIGKILL, the job returns when its lease would have
+    ended.
+
+    ## Lost leases
+
+    A job whose lease is lost may be running on another worker, and its key is no longer blocked. If
+    the process was paused or cut off past its lease, and the job was delivered again or became a
+    dead letter, ``stop_reason`` is set as soon as the process reaches a node again. If a seek or a
+    purge has removed the job, that takes up to two seconds.
+
+    An outage alone stops no handler, because its lease may survive or be taken back. If a handler
+    returns although its lease was lost, the job is acknowledged unless another worker has received
+    it. A job that has lost the lease of its last attempt otherwise remains a dead letter.
     """
 
     def __init__(
@@ -133,7 +182,8 @@ class Worker:
 
         Args:
             handle_signals: Stop on SIGTERM and SIGINT, if this is the main thread. A second signal
-                ends the wait for running handlers.
+                ends the wait for running handlers. This replaces the program's own signal handlers
+                until the call returns, so pass False and call ``stop`` inside a web server.
 
         Raises:
             NotFound: The subscription does not exist or was deleted.

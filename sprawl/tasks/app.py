@@ -30,6 +30,8 @@ class _Decorator(Protocol):
 class App:
     """A set of tasks. It connects on first use, from any thread or event loop, also after a fork.
 
+    The names of applications and queues have letters, digits, ``_`` and ``-``.
+
     Args:
         name: The prefix of its queues' topics and subscriptions.
         **client_options: Arguments of ``Client``, such as ``urls`` and ``token``. The defaults come
@@ -61,6 +63,23 @@ class App:
     def task(self, /, **options: Unpack[TaskOptions]) -> _Decorator: ...
     def task(self, function: Any = None, /, **options: Unpack[TaskOptions]) -> Any:
         """Make a function a task. Use it as ``@app.task`` or ``@app.task(...)``.
+
+        The result can still be called as a function. A task's name is unique in its application.
+
+        ## Arguments and results
+
+        Annotations can use any type that msgspec can decode, which includes dataclasses, enums,
+        ``datetime``, ``UUID``, ``Decimal`` and ``bytes``, and also ``Path`` and Pydantic models. A
+        union can have only one class with fields, unless all are tagged msgspec structs. Without an
+        annotation, a task gets the plain JSON value. Nothing is pickled.
+
+        - Arguments are sent by name, so a task has no ``*args``, ``**kwargs`` or positional-only
+          parameters.
+        - ``enqueue`` decodes its payload as a worker would. It also rejects NaN, infinity and
+          Pydantic's secret types, whose values JSON would lose.
+        - A result can have 1 MiB. If it is larger, or has a value that ``enqueue`` could not
+          encode, the job is not repeated, and ``result`` raises ``HandlerFailed``. If it does not
+          fit the return type, the job has still succeeded, and ``result`` raises ``TypeError``.
 
         Args:
             function: A plain or ``async`` function. Its annotations convert and check its arguments.
@@ -111,6 +130,9 @@ class App:
 
     def enqueue_many[R](self, calls: Iterable[Call[R]]) -> list[JobHandle[R]]:
         """Store many jobs with few requests. This is not atomic.
+
+        Nothing is published if an argument is wrong. A call without an ``id`` becomes one job for
+        each time that it is listed.
 
         Args:
             calls: Results of ``Task.call``, without the options ``using`` and ``debounce_s``.

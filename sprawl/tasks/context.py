@@ -13,6 +13,10 @@ from sprawl.tasks.steps.protocol import StepBroker
 class RunningJob(Steps):
     """The job that a task is running, returned by ``current_job``.
 
+    An ``async`` task awaits the methods for steps, and a plain one calls them on ``blocking``. Both
+    call ``write`` and read ``step_key`` directly. A cancelled ``async`` task also gets
+    ``CancelledError``.
+
     Attributes:
         task: The task's name.
         message: The leased message, with its headers and timestamp.
@@ -70,6 +74,9 @@ CURRENT_JOB: Final[ContextVar[RunningJob]] = ContextVar("sprawl.tasks.current_jo
 
 def current_job() -> RunningJob:
     """Return the job that the calling task is running.
+
+    It uses a context variable, so it also works in the task's asyncio tasks and in
+    ``asyncio.to_thread``.
 
     Raises:
         RuntimeError: The function was called directly, and not as a job.

@@ -49,8 +49,11 @@ class JobHandle[R]:
     def result(self, timeout_s: Seconds = bounds.CALL_TIMEOUT_S) -> R:
         """Wait for the job to finish, and return what its function has returned.
 
+        A task that waits for another job's result keeps its place in the worker. If all places
+        wait, none of those jobs starts, so give the awaited tasks their own queue and workers.
+
         Args:
-            timeout_s: Time to wait, including the job's delay and retries.
+            timeout_s: Time to wait, including the job's delay and retries. ``math.inf`` has no limit.
 
         Raises:
             HandlerFailed: The job has failed for the last time, or was cancelled.

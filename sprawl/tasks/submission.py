@@ -17,6 +17,17 @@ PRIORITY_HEADER: Final = "sprawl-priority"
 class EnqueueOptions(TypedDict, total=False):
     """The options of ``Task.options``. None is the same as omitting one.
 
+    All tasks and tenants of a queue share its ids, which have up to 255 bytes. A call with
+    ``debounce_s`` replaces the waiting job with its id, even that of another task. Every unfinished
+    job counts towards the node's capacity for ids; see
+    ``docs/reference/guarantees.md#deduplication``.
+
+    With ``using``, ``enqueue`` sends no request, and needs a running relay; see ``docs/outbox.md``.
+    Use ``enqueue_async`` with an asyncio connection. ``result`` waits until the job is published,
+    while ``status`` and ``cancel`` raise ``NotFound``. Until then, an ``id`` that was used before
+    still means the earlier job. If a different call has taken the ``id``, ``enqueue`` cannot raise
+    ``Conflict``, and the relay holds the row until the id is free.
+
     Attributes:
         id: The job's id. While the job waits, and for ten minutes after its enqueue, the same
             call adds no job and a different one raises ``Conflict``. The default is a unique id.
@@ -26,7 +37,7 @@ class EnqueueOptions(TypedDict, total=False):
         debounce_s: A delay that each enqueue with the same ``id`` restarts, replacing the job.
         max_delay_s: With ``debounce_s``, the longest total delay.
         priority: Overrides that of the task.
-        queue: Overrides that of the task.
+        queue: Overrides that of the task. If no task names the queue, list it in ``--queues``.
         using: A database connection. The job is added to its transaction through the outbox.
     """
 

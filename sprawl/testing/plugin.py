@@ -1,4 +1,41 @@
-"""The pytest plugin, which pytest loads through the ``pytest11`` entry point."""
+"""The pytest fixtures of ``sprawl-node``, which pytest loads as a plugin.
+
+``sprawl_node`` is an empty ``Node`` for one test, and ``sprawl_cluster`` a ``Cluster`` of three.
+The marker ``sprawl`` takes the arguments of those classes. The report of a failed test includes the
+nodes' logs.
+
+```python
+import pytest
+
+from sprawl.client.sync import Client
+from sprawl.errors import NotFound
+from sprawl.testing import run_until_empty
+
+
+@pytest.mark.sprawl(autoCreateTopics=False)
+def test_unknown_topic(sprawl_node):
+    with Client(sprawl_node.url) as c, pytest.raises(NotFound):
+        c.publish("typo", "hello")
+
+
+def test_failover(sprawl_cluster):
+    with Client(sprawl_cluster.urls) as c:
+        c.publish("orders", "kept")
+        sprawl_cluster.nodes[0].kill()
+        assert next(c.read("orders")).text == "kept"
+
+
+@pytest.mark.sprawl(secure=True)
+def test_mailer(sprawl_node):
+    token = sprawl_node.create_user("shop", publish=["emails"])
+    with Client(sprawl_node.url, token=token) as shop:
+        shop.publish("emails", "ada@example.com")
+    sent = []
+    with Client(sprawl_node.url, token=sprawl_node.token) as c:
+        run_until_empty(c.worker("mailer", lambda job: sent.append(job.text), topics=["emails"]))
+    assert sent == ["ada@example.com"]
+```
+"""
 
 from collections.abc import Generator, Iterator
 from typing import Any, Final

@@ -19,6 +19,10 @@ _POLL_S: Final = 0.02
 class Node:
     """One ``sprawl`` process. A ``with`` block starts it and kills it at the end.
 
+    It needs the node's package. It serves plain HTTP, ignores settings in the environment, and runs
+    without the predictor unless you pass ``enableAi=True``. Use this class for a session-wide
+    fixture or another test framework.
+
     Args:
         directory: Directory for its data and log.
         secure: Require authentication, and create an admin. The node still serves plain HTTP.

@@ -54,6 +54,16 @@ class TaskHarness:
     Jobs run one at a time, and only during ``run``, ``advance`` and a wait for a result. Such a wait
     advances the clock until the job finishes or its timeout has passed. Retries have no jitter.
 
+    They run with the worker's code for arguments, attempts and results. A result's
+    ``HandlerFailed`` has the task's exception as its cause, while ``run`` and ``advance`` only log
+    it. ``output`` stops at the present time. The harness also differs from a cluster in these ways:
+
+    - ``timeout_s`` counts real time, and a plain task is not killed at it.
+    - A job with ``using`` is stored at once, even if its transaction is rolled back.
+    - A queue's limits, access rights and encryption do not apply.
+
+    To test those, use a real node and ``run_until_empty(app.worker())``.
+
     Args:
         app: The application.
         now: The clock's first time, with a time zone. The default is the real time.

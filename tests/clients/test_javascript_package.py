@@ -1,6 +1,7 @@
 """The package that ``npm pack`` builds, under the module systems and tools that load it."""
 
 import json
+import re
 import shutil
 import subprocess
 
@@ -133,11 +134,13 @@ def test_only_encryption_needs_the_optional_dependency(app):
 
 
 @pytest.mark.parametrize(
-    ("page", "heading"), [("encryption", "JavaScript"), ("javascript-client", "Transactions")]
+    ("page", "heading"), [("encryption", "JavaScript"), ("javascript-client", "Client.transaction")]
 )
 def test_a_documented_program_prints_its_output(app, node, page, heading):
     text = (ROOT / f"docs/reference/{page}.md").read_text()
-    program, command = parse_steps(text.split(f"\n## {heading}\n")[1].split("\n## ")[0])
+    section = re.search(rf"(?ms)^(#+) {heading}\n(.*?)(^\1 |\Z)", text)[2]
+    # A generated section starts with a signature, which is not a step.
+    program, command = parse_steps(re.sub(r"(?s)\A\n```ts\n.*?```\n", "", section))
     (app / program.name).write_text(program.text.replace("http://localhost:8080", node.url))
     (app / "billing.pub").write_bytes(KEYS.public)
     (app / "billing.key").write_bytes(KEYS.private)

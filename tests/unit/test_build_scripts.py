@@ -180,7 +180,14 @@ def test_stamp_follows_contents_and_names_but_not_times_or_build_output(tmp_path
 
 @pytest.mark.parametrize(
     "script",
-    ["native_limits", "client_settings", pytest.param("reference", marks=pytest.mark.medium)],
+    [
+        "native_limits",
+        "client_settings",
+        pytest.param("reference", marks=pytest.mark.medium),
+        pytest.param(
+            "client_reference", marks=[pytest.mark.medium, pytest.mark.needs("javascript-client")]
+        ),
+    ],
 )
 def test_generated_files_are_up_to_date(script: str) -> None:
     command = [sys.executable, f"scripts/{script}.py", "--check"]

@@ -40,7 +40,10 @@ import { Worker } from "./worker.js";
 import type { Handler, WorkerOptions } from "./worker.js";
 
 export interface ClientOptions {
-  /** A bearer token or JWT. A function is called again as its token expires. */
+  /**
+   * A bearer token or JWT. A function is called every minute, at half a JWT's lifetime and after a
+   * 401.
+   */
   token?: Token;
   /** The deadline of a call, including retries. The default is 30,000. */
   timeoutMs?: number;
@@ -78,7 +81,34 @@ export interface Promotion {
   subscriptions: { name: string; result: "promoted" | "waiting" | "blocked" | "leased" | "settled" }[];
 }
 
-/** A client for one Sprawl node or cluster. */
+/**
+ * A client for one Sprawl node or cluster.
+ *
+ * It connects only to the configured URLs, and has no compression or tracing. An unknown option is a
+ * `TypeError`. A user name and password in a URL are ignored, with a warning.
+ *
+ * ## Retries and failover
+ *
+ * The client moves to the next URL after a connection error, a 502, 503 or 504, or about two seconds
+ * on an unresponsive node. It tries each URL before it backs off, and a request times out after 20 s.
+ * In Node.js, it also replaces connections that a load balancer has dropped.
+ *
+ * ## In a browser
+ *
+ * ```js
+ * const client = new Client("/broker", { token: () => fetch("/token").then((r) => r.text()) });
+ * ```
+ *
+ * A URL that starts with `/` or `.` is relative to the page. One that could be a path or a host, such
+ * as `api/broker`, is rejected if the client has a token, and is otherwise used as a host with a
+ * warning. `localhost` and the page's own host name are always hosts. A page from another origin needs
+ * `-corsOrigins`; see `docs/reference/tls.md#browsers`.
+ *
+ * A reader that has caught up waits on a WebSocket, which it authenticates with a ticket. Let your
+ * proxy and your content security policy allow both. Workers, `request` and readers whose WebSocket
+ * fails use long polls. The tabs of an origin keep at most three of those open, and the others poll
+ * twice a second. A custom `transport` turns off both the WebSockets and this limit.
+ */
 export class Client {
   readonly #caller: Caller;
   readonly #waiter: JobWaiter<JobStatus>;
@@ -87,7 +117,10 @@ export class Client {
   readonly #producers = new ProducerRegistry();
   readonly #workers = new Set<Worker>();
 
-  /** @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. */
+  /**
+   * @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. The
+   * default is `http://localhost:8080`.
+   */
   constructor(urls: NodeUrls = DEFAULT_URL, options: ClientOptions = {}) {
     checkOptions("client", options, CLIENT_OPTIONS);
     const { token, timeoutMs = 30_000, transport = new FetchTransport(), encryption } = options;
@@ -99,7 +132,11 @@ export class Client {
     this.#dispatcher = new (encryption ? EncryptingDispatcher : Dispatcher)(this.#publisher);
   }
 
-  /** Publishes one message, and resolves once it is acknowledged. A retry stores no second copy. */
+  /**
+   * Publishes one message, and resolves once it is acknowledged. A retry stores no second copy.
+   *
+   * A field of the message takes precedence over the same option.
+   */
   async publish(topic: string, message: Publishable, options: PublishOptions & MessageOptions = {}): Promise<Receipt> {
     checkOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
     const [fields] = await encryptAll(this.#caller.encryption, [toFields(message, options)]);
@@ -113,6 +150,9 @@ export class Client {
    * Publishes several messages, in order within each partition. The batch is not atomic.
    *
    * Rejects with the first failure, whose `problem.results` has each message's receipt or error.
+   *
+   * Every message gets an idempotency key, and only those that failed with a retryable error are
+   * resent.
    */
   async publishBatch(
     topic: string,
@@ -132,6 +172,26 @@ export class Client {
   /**
    * Stores all or none of the messages that `build` adds, and resolves with their receipts in order.
    * If `build` throws, nothing is sent. A retry stores no second copy, and does not call it again.
+   *
+   * `build` may be async.
+   *
+   * ```js
+   * // checkout.mjs
+   * import { Client } from "sprawl-client";
+   *
+   * const client = new Client("http://localhost:8080");
+   * const receipts = await client.transaction((tx) => {
+   *   tx.publish("orders", { json: { id: 8 }, key: "alice" });
+   *   tx.publish("payments", { json: { cents: 900 }, key: "alice" });
+   * });
+   * console.log(receipts.map((receipt) => receipt.topic));
+   * await client.close();
+   * ```
+   *
+   * ```console
+   * $ node checkout.mjs
+   * [ 'orders', 'payments' ]
+   * ```
    */
   transaction(build: (transaction: Transaction) => unknown, options: TransactionOptions = {}): Promise<Receipt[]> {
     return runTransaction(this.#caller, build, options);
@@ -162,7 +222,22 @@ export class Client {
     return new Reader(this.#caller, topic, options);
   }
 
-  /** Creates a worker for a subscription, or for several in priority order. Call its `run` method. */
+  /**
+   * Creates a worker for a subscription, or for several in priority order. Call its `run` method.
+   *
+   * Priorities, prefetching and final failures work as in
+   * `docs/reference/python-client.md#clientworker`.
+   *
+   * ```js
+   * const topics = { urgent: ["emails.urgent"], bulk: ["emails.bulk"] };
+   * await client.worker(["urgent", "bulk"], sendEmail, { topics }).run();
+   * ```
+   *
+   * With `topics`, a missing subscription is created, starting at the earliest message. `settings` has
+   * the names and units of the HTTP API. If they differ from those of an existing subscription, the
+   * worker warns and uses the stored ones, unless you pass `update: true`. It fails if the
+   * subscription reads none of its `topics`.
+   */
   worker(name: string | readonly string[], handler: Handler, options: WorkerOptions = {}): Worker {
     this.#caller.encryption?.checkConsumer();
     const onEnd = () => void this.#workers.delete(worker);
@@ -239,10 +314,16 @@ export class Client {
   }
 
   /**
-   * Waits for a job to finish, and resolves to its result. Its subscription must keep a history.
+   * Waits for a job to finish, and resolves to its result. Its worker needs `storeResults`.
    *
-   * Rejects with the code `handler_failed` if the job failed or was cancelled, `result_not_stored` if it
-   * was acknowledged without a result, or `timeout`.
+   * | Rejects with the code | If |
+   * |---|---|
+   * | `handler_failed` | The job was dead-lettered, cancelled, skipped, filtered or replaced, or is a held job batch |
+   * | `result_not_stored` | It was acknowledged without a result |
+   * | `subscription_conflict` | Its subscription keeps no history |
+   * | `timeout` | It has not finished in time; it may still do so |
+   *
+   * It also rejects if the job does not exist, or no record of it is left.
    */
   async result<T = unknown>(job: Receipt | string, options: WaitOptions = {}): Promise<T> {
     checkOptions("result", options, WAIT_OPTIONS);
@@ -317,7 +398,14 @@ export class Client {
     return runSchedule(this.#caller, name);
   }
 
-  /** Pauses or resumes one key of a subscription, or changes its limits. Its other settings and its leases stay. */
+  /**
+   * Pauses or resumes one key of a subscription, or changes its limits. Its other settings and its leases stay.
+   *
+   * ```js
+   * await client.setKey("exporter", "acme", { max_in_flight: 10, max_rate: 5 });
+   * await client.setKey("exporter", "globex", { paused: true });
+   * ```
+   */
   setKey(subscription: string, key: string | Uint8Array, settings: KeySettings): Promise<KeyOverride> {
     return setKey(this.#caller, subscription, key, settings);
   }
@@ -335,6 +423,14 @@ export class Client {
   /**
    * Sends a request to any JSON route, such as `PUT /v1/schedules/NAME`. One that may have taken
    * effect is retried only if it is `idempotent`, which by default depends on the route.
+   *
+   * By default, that is every method except `POST`. A `POST` is idempotent if it publishes, because
+   * the client adds an idempotency key, or if it settles, extends, pauses, resumes, cancels, promotes,
+   * receives replies or issues a ticket. A purge or a seek is not. A browser may itself resend a
+   * request if a reused connection closes before any response.
+   *
+   * With encryption, this method encrypts a schedule's message, rejects the other routes that have a
+   * payload, and decrypts nothing. Use `Encryption.decrypt` for that.
    */
   async call<T = unknown>(
     method: string,

@@ -22,7 +22,11 @@ export interface EncryptionOptions {
 
 const encoder = new TextEncoder();
 
-/** The keys with which a client encrypts and decrypts payloads. Clients can share an instance. */
+/**
+ * The keys with which a client encrypts and decrypts payloads. Clients can share an instance.
+ *
+ * Import it from `sprawl-client/encryption`, which needs the optional dependency `@hpke/core`.
+ */
 export class Encryption {
   /** @internal Unlike `instanceof`, this works across the ESM and CommonJS builds. */
   readonly isEncryption = true;

@@ -1,5 +1,5 @@
 /**
- * Encrypts and decrypts payloads in the envelope format of `docs/design/clients.md`.
+ * Encrypts and decrypts payloads in the envelope format of `docs/design/formats.md`.
  * HPKE is too slow to run per message, so one wrapped data key serves many messages.
  */
 import { Aes256Gcm, CipherSuite, DhkemX25519HkdfSha256, HkdfSha256 } from "@hpke/core";

@@ -1,5 +1,12 @@
 /// <reference lib="es2022.error" preserve="true" />
-/** The JavaScript client for Sprawl. Node.js loads `node.ts` instead, which has the same API. */
+/**
+ * The package `sprawl-client` has an ES module build for `import`, and a CommonJS build for `require`
+ * and Jest. Its types work with TypeScript's `node10`, `node16`, `nodenext` and `bundler` resolution.
+ *
+ * It needs Node.js 26, or a browser that has `Uint8Array.fromBase64`: Chrome 140, Firefox 133, Safari
+ * 18.2 or later. Without a bundler, serve the package's `dist/` directory and import `index.js`.
+ */
+// Node.js loads `node.ts` instead, which extends these exports.
 export { Client } from "./client.js";
 export type { Cancellation, ClientOptions, Effect, Promotion } from "./client.js";
 export { SprawlError } from "./errors.js";

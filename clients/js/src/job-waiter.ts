@@ -3,7 +3,7 @@
  *
  * The waits that begin in one iteration of the event loop share a request. A job cannot be added to an open
  * request, so while all connections are busy, new waits are held briefly and then merged with open requests.
- * `sprawl/client/job_waiter.py` has the same rules, and `docs/design/clients.md` gives their reasons.
+ * `sprawl/client/job_waiter.py` has the same rules with their reasons. A browser keeps two requests open.
  */
 import { OUTAGE_MS_MAX } from "./caller.js";
 import type { Caller } from "./caller.js";

@@ -165,7 +165,13 @@ export class Job extends Message {
     }
   }
 
-  /** Retries the message once the handler returns, by default on the `retry` schedule. */
+  /**
+   * Retries the message once the handler returns, by default on the `retry` schedule.
+   *
+   * The delay is at most 366 days, and an invalid one throws. If the node rejects it, the worker calls
+   * `onError`, and the schedule applies. Only the first `nack` or `term` of a running handler counts;
+   * others are ignored with a warning.
+   */
   nack(options: { delayMs?: number; reason?: string } = {}): void {
     checkOptions("nack", options, ["delayMs", "reason"]);
     const { delayMs, reason } = options;

@@ -24,7 +24,11 @@ export interface ClientOptions extends PortableOptions {
   tls?: { ca?: string; cert?: string; key?: string; caFile?: string; certFile?: string; keyFile?: string };
 }
 
-/** A client for one Sprawl node or cluster. */
+/**
+ * In Node.js, the client also has `fromEnv` and the option `tls`. Its `https://` URLs follow
+ * `HTTPS_PROXY` and `NO_PROXY`, as in `docs/reference/python-client.md#http-proxy`. Through such a
+ * proxy, readers use long polls instead of a WebSocket.
+ */
 export class Client extends PortableClient {
   constructor(urls?: NodeUrls, given: ClientOptions = {}) {
     checkOptions("client", given, [...CLIENT_OPTIONS, "tls"]);
@@ -64,7 +68,7 @@ export class Client extends PortableClient {
   }
 }
 
-/** A set of tasks, which connects to `SPRAWL_URL` unless it gets a client. */
+/** In Node.js, it connects to `SPRAWL_URL` unless it gets a client. */
 export class App extends PortableApp {
   protected override createClient(): Client {
     return Client.fromEnv();

@@ -14,7 +14,7 @@ import type { Delivery } from "./partition-queue.js";
 export interface ProducerOptions extends Pick<PublishOptions, "durability"> {
   /** Time that a batch waits for more messages. The default is 5. */
   lingerMs?: number;
-  /** Number of pending messages at which `publish` rejects. The default is 100,000. */
+  /** Number of pending messages at which `publish` throws `queue_full`. The default is 100,000. */
   maxPending?: number;
   /** Receives the failure of each message whose promise was ignored. The default logs a sample. */
   onError?: (error: unknown, topic: string) => void;
@@ -61,7 +61,46 @@ class PendingMessage implements Delivery {
   }
 }
 
-/** Collects messages into batches. The messages of a partition are stored once, in call order. */
+/**
+ * Collects messages into batches. The messages of a partition are stored once, in call order.
+ *
+ * ```js
+ * const producer = client.producer();
+ * for (const order of orders) producer.publish("orders", { json: order, key: order.customer });
+ * await producer.flush();
+ * ```
+ *
+ * If neither the promise, `onError` nor a running `flush` receives a failure, the client logs it, at
+ * most once in ten seconds. The next `flush` rejects with it, or else `client.close()` does.
+ *
+ * A batch is retried for the client's `timeoutMs`. A retry stores no second copy, even after a
+ * restart, a failover or the addition of partitions. A rejected message fails alone. Producers can be
+ * short-lived, but reuse the client, because each of its producer ids uses a node's memory for ten
+ * minutes.
+ *
+ * A key selects the same partition as in `client.publish`. Messages without one are spread
+ * round-robin, and avoid an unavailable partition. Such a partition delays the others only while the
+ * partitioning changes, and in the last three cases below. Each partition's batch is one request,
+ * which counts towards a request quota. If batches are small, raise `lingerMs`.
+ *
+ * A message's timestamp is the time at which its batch was sent, unless the topic has `LogAppendTime`.
+ * The client corrects a wrong local clock from the nodes' responses, so only the first batches can be
+ * off, by two seconds. Receipts, delays and TTLs use the append time.
+ *
+ * ## JSON fallback
+ *
+ * In these cases a producer sends JSON with idempotency keys instead of binary batches, with the
+ * guarantees of `publishBatch`. One request then covers all partitions.
+ *
+ * | Case | Highest message rate of the client |
+ * |---|---|
+ * | Several partitions would average fewer than four messages each | 200/s, with bursts of 2,000 |
+ * | A request or connection quota returned 429 in the last ten minutes | 1,500/s, with bursts of 100,000 |
+ * | The topic's metadata is unavailable | Any |
+ * | A custom `transport` has no `sendBinary` method | Any |
+ *
+ * Once a producer has replaced a job, that topic's messages are also sent as JSON.
+ */
 export class Producer {
   readonly #dispatcher: Dispatcher;
   readonly #durability: PublishOptions["durability"];

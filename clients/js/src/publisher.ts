@@ -12,6 +12,11 @@ import { warnOnce } from "./reporting.js";
 /** A message with its metadata. Set either `data` or `json`. */
 export interface Outgoing {
   data?: string | Uint8Array;
+  /**
+   * A publish throws a `TypeError` with the path if JSON would lose part of it, such as a `Map`, a
+   * `Set`, a function, `NaN` or `undefined` in an array. A property that is `undefined` is omitted,
+   * and `toJSON` methods apply.
+   */
   json?: unknown;
   /** Messages with the same key keep their order. */
   key?: string;

@@ -42,7 +42,17 @@ const SOCKET_BACKOFF_MS_MAX = 60_000;
 // A longer cursor is sent in a header, because proxies often limit the request line to 8 KiB.
 const QUERY_CURSOR_LENGTH_MAX = 4_000;
 
-/** Iterates over a topic or pattern, and reconnects automatically. */
+/**
+ * Iterates over a topic or pattern, and reconnects automatically.
+ *
+ * | Event | A following reader |
+ * |---|---|
+ * | An outage | Retries without limit, and calls `onError` |
+ * | The nodes reject every token of a token function for five minutes | Throws `unauthenticated` |
+ * | The topic does not exist yet, or is deleted | Throws `topic_not_found` |
+ * | It does not exist yet, with `waitForTopic` | Checks every second; `latest` then starts at the first message |
+ * | A gap, unless `onGap` is `skip` | Throws an error whose `problem.cursor` is the position after the gap |
+ */
 export class Reader implements AsyncIterable<Message> {
   /** Number of gaps skipped. */
   gapsCount = 0;

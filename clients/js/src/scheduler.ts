@@ -3,7 +3,7 @@
  *
  * This is a state machine without I/O or a clock. It is a port of `sprawl/client/_scheduler.py`
  * without Celery's rules, and both must pass the scenarios in `tests/clients/scheduler_scenarios.json`.
- * `docs/design/clients.md` gives the reasons for the rules.
+ * That module gives the reasons for the rules. In a browser, a source has one poll at a time.
  */
 import type { PrefetchWindow } from "./prefetch.js";
 

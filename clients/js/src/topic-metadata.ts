@@ -28,7 +28,13 @@ interface TopicDetails {
   config?: { partitions: number; partitioner?: string };
 }
 
-/** Caches a topic's metadata. */
+/**
+ * Caches a topic's metadata.
+ *
+ * It is refreshed after about a second, or six for 1,024 partitions, and at once after a change
+ * through the same client's `call`. While a refresh fails, metadata up to 30 s old stays in use. The
+ * right to publish allows the request.
+ */
 export class MetadataCache {
   #metadata: TopicMetadata | undefined;
   #refreshAtMs = 0;

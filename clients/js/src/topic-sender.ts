@@ -24,6 +24,9 @@ const GENERATED_KEY_TRIES_MAX = 16;
  *
  * If the partitioning changes, the requests in flight complete before the unsent messages are
  * routed again. A key thus keeps its order when it moves to another partition.
+ *
+ * Each partition has one batch in flight, and a topic up to 16. If a topic is deleted or recreated
+ * with fewer partitions, the messages for the missing ones are rerouted.
  */
 export class TopicSender implements QueueOwner {
   readonly #partitions = new Map<number, PartitionQueue>();

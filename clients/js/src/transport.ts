@@ -31,6 +31,10 @@ export interface HttpResponse {
 
 /** Sends one HTTP request. It rejects if there is no complete response in time. */
 export interface Transport {
+  /**
+   * Unless it streams a 200 response to the request's `onText`, a job's result can be ten seconds
+   * late.
+   */
   send(request: HttpRequest): Promise<HttpResponse>;
   /** Sends a binary body. Without this method, producers send JSON with idempotency keys. */
   sendBinary?(request: BinaryHttpRequest): Promise<HttpResponse>;

@@ -32,9 +32,9 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   outageTimeoutMs?: number;
   /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
   workerName?: string;
-  /** Fail a request if JSON would lose part of the handler's result. The default is true. */
+  /** Fail a request if JSON would lose part of its reply. The default is true. Otherwise `JSON.stringify` decides. */
   strictReplies?: boolean;
-  /** Keep what the handler returns, up to 1 MiB, in the subscription's history. */
+  /** Keep what the handler returns, up to 1 MiB, and each attempt's error in the subscription's history. */
   storeResults?: boolean;
   /** Receives the errors that do not stop the worker. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
@@ -53,7 +53,28 @@ const ABORT_WAIT_MS = 1_000;
 // Handlers that may outlive their timeout before the worker stops.
 const OVERDUE_HANDLERS_MAX = 100;
 
-/** Calls a handler for each message of its subscriptions. Create one with `Client.worker`. */
+/**
+ * Calls a handler for each message of its subscriptions. Create one with `Client.worker`.
+ *
+ * It acknowledges messages and extends leases as in `docs/reference/python-client.md#worker`, but
+ * installs no signal handlers.
+ *
+ * | Event | The worker |
+ * |---|---|
+ * | The handler throws | Calls `onError` and nacks the message |
+ * | It has called `job.nack` or `job.term` | Retries or dead-letters the message when the handler ends |
+ * | `timeoutMs` passes | Aborts `job.signal`, and nacks the message. The handler can no longer settle it |
+ * | The lease is lost | Aborts `job.signal`, with the `stopReason` `lease_lost` |
+ * | The job is cancelled | Aborts `job.signal` within two seconds. The job is not retried |
+ * | `drainTimeoutMs` passes after `stop` | Aborts `job.signal`, and releases the message without using an attempt |
+ * | The handler blocks the event loop for `lease_s` | Extends or acks late, unless another worker has the job |
+ * | The subscription is deleted, or an outage exceeds `outageTimeoutMs` | Waits for the running handlers, and `run` rejects |
+ *
+ * A handler that catches the abort and returns has its job acknowledged. One that ignores `job.signal`
+ * after its timeout can overlap the retry and the next job with its key. With over `concurrency` + 100
+ * of these, `run` rejects. If a handler still runs a second after `drainTimeoutMs`, its message
+ * returns when it ends. After `client.close()`, it returns only after `lease_s`.
+ */
 export class Worker {
   /** The names of the subscriptions, separated by commas. */
   readonly name: string;

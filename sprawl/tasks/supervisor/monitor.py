@@ -1,4 +1,8 @@
-"""The supervision inside a worker process: its journal, its suspects and its limits."""
+"""The supervision inside a worker process: its journal, its suspects and its limits.
+
+A process is replaced if a suspect has waited 5 s for its other tasks, which may run for hours or
+wait for the suspect.
+"""
 
 import asyncio
 import math

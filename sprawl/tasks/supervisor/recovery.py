@@ -1,4 +1,15 @@
-"""Decide which tasks are to blame for the end of a process, and settle all of its leases."""
+"""Decide which tasks are to blame for the end of a process, and settle all of its leases.
+
+| Rule | Reason |
+|---|---|
+| Every ack id in the journal is released, with ``untried`` | A settled one is stale, so the journal needs no record of each ack |
+| The ``Pull-Id`` of each pending pull is repeated | A response that was not read may hold leases |
+| The leases of a process whose snapshot is late are extended | A task that holds the GIL would otherwise cost its neighbours an attempt |
+| A timed-out thread's attempt fails only once the thread or its process has ended | Two attempts must not overlap |
+| After a crash among N tasks, each runs among at most N / 4 | Running each of 100 long tasks alone would stall the queue |
+| A first SIGKILL blames no task and sets no limit | The kernel or an operator may have sent it for another reason |
+| Up to 10,000 suspects are kept in the supervisor's memory | The broker has no logic for tasks, and each supervisor needs only a few crashes |
+"""
 
 import asyncio
 from collections.abc import Callable

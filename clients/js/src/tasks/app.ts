@@ -28,7 +28,13 @@ export interface TaskWorkerOptions extends Pick<WorkerOptions, (typeof WORKER_OP
 
 type NoArguments = Record<string, never>;
 
-/** A set of tasks. Its queue `QUEUE` is the topic and the subscription `NAME.QUEUE`. */
+/**
+ * A set of tasks. Its queue `QUEUE` is the topic and the subscription `NAME.QUEUE`.
+ *
+ * Its workers end an attempt and maintain schedules as Python's do; see
+ * `docs/reference/tasks.md#typescript`. An invalid `cron` expression is reported to the worker's
+ * `onError`.
+ */
 export class App {
   readonly name: string;
   readonly #tasks = new Map<string, Definition>();
