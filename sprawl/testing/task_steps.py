@@ -144,13 +144,9 @@ class MemorySteps:
         elif job.delivery is not None:
             job.delivery.lease.cancel()
         for step in job.steps.steps_with_children():
-            self.cancel_children(step.reference)
-
-    def cancel_children(self, batch_id: str) -> None:
-        """Cancel the members and the final job of a job batch."""
-        self._open.pop(batch_id, None)
-        for child in self._children.get(batch_id, ()):
-            self.cancel(child)
+            self._open.pop(step.reference, None)
+            for child in self._children.setdefault(step.reference, []):
+                self.cancel(child)
 
     def timeline(self, job: StoredJob) -> list[TimelineEntry]:
         """Return a job's entries with their decoded values."""

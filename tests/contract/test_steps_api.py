@@ -156,6 +156,17 @@ def test_cancelling_a_job_cancels_its_children_at_any_depth(queue):
     until(lambda: {queue.status(one)["state"] for one in job_ids} == {"cancelled"})
 
 
+def test_children_cannot_start_after_their_parent_is_cancelled(queue):
+    job_id, job = queue.start()
+    queue.steps(job, step("children", None, job_batch=f"{job_id}.1"))
+    for _ in range(2):
+        queue.call("POST", f"/v1/messages/{job_id}:cancel", {})
+    body = {"subscription": queue.name, "jobs": [{"topic": queue.topic, "payload": "child"}]}
+    late = queue.deployment.request("PUT", f"/v1/job-batches/{job_id}.1", json=body)
+    assert (late.status_code, late.json()["code"]) == (409, "job_batch_conflict")
+    assert queue.pull(wait_s=0) is None
+
+
 def test_a_long_log_survives_crashes_and_its_limit(queue):
     job_id, job = queue.start()
     large = "x" * (RESULT_BYTES_MAX - 20)

@@ -7,16 +7,18 @@ and responds once the change is committed.
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import batched
 from typing import Final, Self
 
+import orjson
 from msgspec.structs import replace
 
 from sprawl._native import AckRequest, Engine, slot_of
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.messages.lookup import Position, format_message_id, parse_message_id, read_match
-from sprawl.broker.operations.requests.job_batches import CancelJobBatch, FindJobBatch
+from sprawl.broker.operations.requests.job_batches import CancelJobBatch, FindJobBatch, SubmitJobBatch
 from sprawl.broker.operations.requests.steps import (
     CancelChildren,
     ReadSteps,
@@ -131,7 +133,7 @@ class Steps:
             await store.save(changed)
             for log, lease in zip(logs, leases, strict=True):
                 if log is not None and lease == "cancelled":
-                    # The attempt may have submitted a job batch after its cancellation.
+                    # The request that has cancelled the job may have failed before this.
                     await self._cancel_job_batches(store, log)
             await self._suspend(name, delays)
         return results
@@ -223,15 +225,15 @@ class Steps:
         requests: Sequence[StepRequest],
         logs: Sequence[StoredLog | None],
     ) -> list[str]:
-        """Return the state of each lease. No later attempt has read the log of one that is ``ok``."""
+        """Return the state of each lease. No later attempt or cancellation has read an ``ok`` one's log."""
         leases = [(one.ack_id, None) for one in requests]
         while (shards := remote_shards_of(live)) is not None:
-            before = [log and log.attempt_id for log in logs]
+            before = [log and (log.attempt_id, log.cancellations_count) for log in logs]
             results = await shards.heartbeat(leases, len(leases))
             if "unknown" in results:
                 detail = "the leader of a job's partition has not responded; retry the request"
                 raise Unavailable(detail, code="no_leader", retry_after_s=1)
-            if before == [log and log.attempt_id for log in logs]:
+            if before == [log and (log.attempt_id, log.cancellations_count) for log in logs]:
                 return results
         results = apply_local_heartbeat(live, leases, len(leases))
         return ["stale" if one == "elsewhere" else one for one in results]
@@ -318,8 +320,15 @@ class Steps:
         self, store: StepStore, log: StoredLog, is_dry: bool = False
     ) -> dict[str, int]:
         router, pending = store.explainer.router, {}
+        log.cancellations_count += not is_dry
         for step in log.steps_with_children():
-            batch = await router.run(FindJobBatch(step.reference))
+            find = partial(router.run, FindJobBatch(step.reference))
+            while (batch := await find()) is None and not is_dry:
+                # The attempt may still submit it, and then be killed. Its submission now conflicts.
+                empty = orjson.dumps({"subscription": store.live.name, "jobs": []})
+                with suppress(Conflict):
+                    await router.run(SubmitJobBatch(step.reference, empty))
+                    break
             if batch is None or batch.ended_ns is not None:
                 continue
             # Any reader of the job's topic can name a job batch after the job.

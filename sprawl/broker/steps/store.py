@@ -82,6 +82,7 @@ class StoredLog(StepLog):
         self.chain = Chain()
         self.rewrite_lock: Final = asyncio.Lock()
         self.changed_ms = self.mark = self.users_count = self.cached_bytes = 0
+        self.cancellations_count = 0
         self.is_valid = True
         self.loss = ""
 

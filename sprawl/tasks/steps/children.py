@@ -142,10 +142,6 @@ async def _submit(run: StepRun, name: str, token: str, children: Sequence[Submis
         await run.store(Write("step", run.encode(None, "a step"), f"{name}#started"))
     except TooLarge as error:
         raise StepError(f"cannot start the child jobs: {error}") from error
-    finally:
-        # The cancellation may have preceded the job batch.
-        if run.message.stop_reason == "cancelled":
-            run.broker.cancel_children(_batch_id(run, token))
 
 
 async def _await_children(

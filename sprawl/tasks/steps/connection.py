@@ -46,7 +46,6 @@ class StepConnection:
         self._queued = defaultdict[str, deque[tuple[bytes, asyncio.Future[StepResult]]]](deque)
         self._senders_counts = defaultdict[str, int](int)
         self._tasks: set[asyncio.Task[None]] = set()
-        self._submissions: dict[str, asyncio.Task[None]] = {}
 
     @property
     def is_on_loop(self) -> bool:
@@ -84,25 +83,6 @@ class StepConnection:
         self, batch_id: str, children: Sequence[Submission], final: Submission
     ) -> None:
         """Store a job batch, with a nested one for each queue other than the first."""
-        task = self._submissions[batch_id] = self._start(self._submit(batch_id, children, final))
-        task.add_done_callback(lambda _: self._submissions.pop(batch_id, None))
-        # An aborted request could store the job batch after its cancellation.
-        await asyncio.shield(task)
-
-    def cancel_children(self, batch_id: str) -> None:
-        """Cancel a job batch in the background, once its submission has ended."""
-
-        async def cancel() -> None:
-            if (submission := self._submissions.get(batch_id)) is not None:
-                await asyncio.wait([submission])
-            with suppress(NotFound):
-                await self._client.job_batches().cancel(batch_id)
-
-        self._start(cancel())
-
-    async def _submit(
-        self, batch_id: str, children: Sequence[Submission], final: Submission
-    ) -> None:
         groups = _indexes_by_queue(children)
         for queue in groups:
             await self._declare(queue)
@@ -123,7 +103,7 @@ class StepConnection:
                 on_failure="continue",
             )
         except Conflict as error:
-            # An earlier run has submitted it, with other generated ids or another credential.
+            # An earlier run has submitted it with other generated ids, or the job is cancelled.
             if error.code != "job_batch_conflict":
                 raise
 
@@ -146,10 +126,9 @@ class StepConnection:
                 causes[index] += f": {(job.error or job.reason)[:200]}"
         return causes
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
         self._tasks.add(task := self.loop.create_task(work))
         task.add_done_callback(self._tasks.discard)
-        return task
 
     async def _send_queued(self, queue: str) -> None:
         queued, target = (

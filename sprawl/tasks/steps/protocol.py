@@ -81,9 +81,6 @@ class StepBroker(Protocol):
     ) -> None:
         """Store a job batch, unless it exists."""
 
-    def cancel_children(self, batch_id: str) -> None:
-        """Cancel a job batch in the background, once its submission has ended."""
-
     async def find_failures(
         self, batch_id: str, children: Sequence[Submission]
     ) -> Mapping[int, str] | None:

@@ -108,14 +108,8 @@ export class Children {
     this.#token = token;
     // An ended job batch is deleted after a day, so submitting it again would repeat it.
     if ((await run.find("step", `${name}#started`)) || this.#results.size) return false;
-    try {
-      await this.#submit();
-      await run.store({ kind: "step", name: `${name}#started` }, null, "a step");
-    } catch (error) {
-      // The cancellation may have preceded the job batch.
-      if (run.job.stopReason === "cancelled") await this.#queues.getClient().jobBatches().cancel(this.#batchId).catch(() => {});
-      throw error;
-    }
+    await this.#submit();
+    await run.store({ kind: "step", name: `${name}#started` }, null, "a step");
     return true;
   }
 
@@ -142,7 +136,7 @@ export class Children {
     } catch (error) {
       const isTooLarge = hasCode(error, "too_large") || (error instanceof SprawlError && error.status === 413);
       if (isTooLarge) throw new StepError(`cannot start the child jobs: ${describeError(error).message}`);
-      // An earlier run has submitted it, with other generated ids or another credential.
+      // An earlier run has submitted it with other generated ids, or the job is cancelled.
       if (!hasCode(error, "job_batch_conflict")) throw error;
     }
   }
