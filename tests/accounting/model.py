@@ -275,6 +275,8 @@ class Subscription:
     config: dict[str, Any]
     deliveries: dict[str, Delivery] = field(default_factory=dict)
     dead_letters: list[DeadLetter] = field(default_factory=list)
+    steps: dict[str, set[str]] = field(default_factory=dict)
+    """The names of each job's confirmed steps, by its broker id."""
     lost: LostCount = field(default_factory=LostCount)
     was_reloaded: bool = False
     """Whether its progress may have been restored since it was last drained."""

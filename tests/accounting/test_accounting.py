@@ -20,7 +20,8 @@ _STEPS = int(os.environ.get("SPRAWL_ACCOUNTING_STEPS", "100"))
 
 def test_each_operation_on_one_node(nodes: Nodes, tmp_path: Path) -> None:
     steps = [
-        *(op.settle, op.settle, op.publish_delayed, op.redrive, op.cancel, op.expire, op.restart),
+        *(op.store_steps, op.settle, op.publish_delayed, op.redrive, op.cancel, op.expire),
+        *(op.restart, op.store_steps),
         *(op.seek, op.settle, op.edit, op.compact, op.pull, op.delete_topic, op.publish),
         *(op.move_to_cloud, op.undelete_topic, op.settle, op.purge_dead_letters, op.restart),
         *(op.seek_partition, op.lower_retention, op.move_to_disk, op.purge_topic, op.publish),

@@ -106,7 +106,7 @@ def test_rollback_accounts_for_every_message(release, nodes, tmp_path, size):
         *_rolling_restart(release, size, run_rounds, is_first_killed=True),
         *(*_JOBS, op.commit_transaction, op.merge),
         *_rolling_restart(CURRENT, size, run_rounds),
-        *(*_JOBS, _finalize, *_JOBS, run_rounds, op.move_to_cloud, op.restart),
+        *(*_JOBS, _finalize, *_JOBS, op.store_steps, run_rounds, op.move_to_cloud, op.restart),
     ]
     with closing(AccountedCluster(nodes, size, tmp_path / "bucket", seed=1)) as deployment:
         model = Model(is_cluster=size > 1, has_bucket=True)

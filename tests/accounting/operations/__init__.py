@@ -94,6 +94,7 @@ from tests.accounting.operations.rights import (
     use_foreign_names,
 )
 from tests.accounting.operations.space import churn_jobs
+from tests.accounting.operations.steps import store_steps
 from tests.accounting.operations.subscriptions import (
     change_topics,
     create_subscription,

@@ -15,6 +15,7 @@ from tests.accounting.operations.nodes import require_all_nodes
 from tests.accounting.operations.publishing import publish, resend
 from tests.accounting.operations.registry import Needs, Uses, operation
 from tests.accounting.operations.retention import lower_retention
+from tests.accounting.operations.steps import store_steps
 from tests.accounting.operations.subscriptions import seek
 from tests.accounting.recovery_points import check_recovery_point
 from tests.accounting.visible_state import VisibleState, differences, read_visible_state
@@ -114,7 +115,8 @@ def _check_user(context: Context, before: VisibleState) -> None:
         if any(one.is_copy for one in subscription.active):
             return
         seek(context, subscription)
-    for follow_up in context.random.sample([publish, resend, settle, seek, lower_retention], 4):
+    follow_ups = [publish, resend, settle, seek, lower_retention, store_steps]
+    for follow_up in context.random.sample(follow_ups, 4):
         context.log(follow_up.__name__)
         with suppress(NotApplicable):
             follow_up(context)
