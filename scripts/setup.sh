@@ -37,7 +37,7 @@ case "$installed" in
 esac
 
 export SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-local}
-built="$SPRAWL_BUILD_PROFILE $(hash_of setup.py pyproject.toml native sprawl/_hot)"
+built="$SPRAWL_BUILD_PROFILE $(hash_of setup.py pyproject.toml native sprawl/_hot sprawl/util/step_log.py)"
 extensions_present() { ls sprawl/_native.*.so >/dev/null 2>&1 && [ -x "$VENV/bin/sprawl" ]; }
 lacks_build=
 if [ "$built" != "$(cat "$VENV/built.stamp" 2>/dev/null || true)" ] || ! extensions_present; then

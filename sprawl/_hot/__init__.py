@@ -12,4 +12,5 @@ pulls and acks, and ``replies`` passes the replies in acks to their requesters.
 ``link`` reads and writes peer connections, and ``streams`` multiplexes forwarded connections over
 them. ``collect`` is the client's producer fast path. ``kafka_codec`` decodes and encodes the Kafka
 messages that have Python handlers, and ``offset_records`` encodes committed consumer offsets.
+``step_requests`` applies the steps of jobs to the logs in ``step_table``.
 """

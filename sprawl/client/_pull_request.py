@@ -31,6 +31,7 @@ class PulledMessage(Wire, frozen=True, kw_only=True):
     attempt: int
     ack_id: str
     job_id: str | None = None
+    redelivered: bool = False
     confirm_start: bool = False
     reply_in_ack: bool = False
 

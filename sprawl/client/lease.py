@@ -47,6 +47,7 @@ class Lease:
         has_invalid_progress: An invalid value was logged.
         output: The encoded result, reply or error that the ack, nack or term carries.
         encode_error: Set if failures are stored. It encodes an error's type and text as an output.
+        is_redelivered: An earlier delivery may have run the job, even if it used no attempt.
         original_id: For a redriven copy, the id of the original message.
         replies_in_ack: The message is a request, and the node takes its reply from ``output``.
     """
@@ -67,6 +68,7 @@ class Lease:
         "is_nacked",
         "is_overdue",
         "is_prefetched",
+        "is_redelivered",
         "is_settled",
         "is_started",
         "original_id",
@@ -107,6 +109,7 @@ class Lease:
         self.is_interrupted = False
         self.is_nacked = False
         self.is_overdue = False
+        self.is_redelivered = False
         self.failure_reason: str | None = None
         self.term_reason: str | None = None
         self.result: asyncio.Future[Effect] | None = None

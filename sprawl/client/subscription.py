@@ -448,6 +448,7 @@ class Subscription:
                 is_settled=not self._is_explicit,
             )
             lease.seeks, lease.original_id = self._seek_counter.value, pulled.job_id
+            lease.is_redelivered = pulled.redelivered
         lease.is_prefetched, lease.replies_in_ack = page.prefetched, pulled.reply_in_ack
         lease.requires_start_confirmation = pulled.confirm_start or (
             page.prefetched and page.is_late

@@ -19,6 +19,7 @@ from sprawl.tasks.schedules import schedule_of
 from sprawl.tasks.signature import InvalidArguments, encode_losslessly
 from sprawl.tasks.steps.children import RESUME_TASK, notify_parent, parent_of
 from sprawl.tasks.steps.protocol import StepBroker
+from sprawl.tasks.steps.run import discard_earlier_output
 from sprawl.tasks.task import AnyTask
 
 _log: Final = get_logger("sprawl.tasks")
@@ -74,11 +75,13 @@ class Attempt:
                 with suppress(JobStopped, SprawlError, StepError):
                     await run.flush()
             raise
+        message = self.job.message
         if (run := self.job.started_run) is not None:
             if run.is_suspended:
                 return self._suspended(is_swallowed=True)
             await run.flush()
-        message = self.job.message
+        elif message.lease.is_redelivered and not isinstance(outcome, Postponed):
+            await discard_earlier_output(self._broker, message)
         if not isinstance(outcome, Postponed) and (parent := parent_of(message)):
             if message.lease.is_nacked or message.lease.term_reason is not None:
                 return outcome  # The task has returned or rejected its message.

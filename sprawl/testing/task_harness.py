@@ -340,6 +340,7 @@ def _to_message(job: StoredJob) -> AsyncFakeJob:
         attempt=job.attempts,
     )
     message.lease.ack_id = message.lease.original_id = job.receipt.id
+    message.lease.is_redelivered = job.steps.has_open_output
     return msgspec.structs.replace(
         message,
         key=None if job.key is None else job.key.encode(),

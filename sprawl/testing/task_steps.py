@@ -16,9 +16,7 @@ from sprawl.limits import DELAY_S_MAX
 from sprawl.tasks.steps.protocol import StepRequest, StepResult
 from sprawl.tasks.submission import Submission
 from sprawl.testing.task_store import JobStore, StoredJob, format_time
-from sprawl.util.step_log import Entry, Wait
-
-_OUTPUT_KINDS: Final = frozenset({"output", "discard"})
+from sprawl.util.step_entries import OUTPUT_KINDS, Entry, Wait
 
 
 class Harness(Protocol):
@@ -77,7 +75,7 @@ class MemorySteps:
         except SprawlError as error:
             return StepResult("rejected", [], 0, 0, {"detail": error.detail})
         found += [] if request.after is None else log.after(request.after)
-        entries = [_describe(log.with_value(one)) for one in found if one.kind not in _OUTPUT_KINDS]
+        entries = [_describe(log.with_value(one)) for one in found if one.kind not in OUTPUT_KINDS]
         progress_attempt = log.last_progress.attempt if log.last_progress else 0
         return StepResult(result, entries, log.last_sequence, progress_attempt)
 
@@ -150,7 +148,7 @@ class MemorySteps:
 
     def timeline(self, job: StoredJob) -> list[TimelineEntry]:
         """Return a job's entries with their decoded values."""
-        stored = (one for one in job.steps.after(0) if one.kind not in _OUTPUT_KINDS)
+        stored = (one for one in job.steps.after(0) if one.kind not in OUTPUT_KINDS)
         entries = map(_describe, map(job.steps.with_value, stored))
         return [replace(one, value=one.value and self.replies.decode(one.value)) for one in entries]
 

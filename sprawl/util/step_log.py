@@ -1,68 +1,19 @@
 """The steps, signals and output of one job, as a sequence of entries. No I/O or clock.
 
-The broker and the test harness of tasks share these rules.
+The test harness of tasks imports this module. The node compiles it into ``sprawl._hot.step_table``, so it
+must also be valid Cython.
 """
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterable, Sequence
-from itertools import takewhile
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
-from msgspec import Struct, json
+from msgspec import json
 from msgspec.structs import replace
 
 from sprawl.errors import Conflict, NotFound, TooLarge
 from sprawl.limits import JOB_OUTPUTS_MAX, JOB_SIGNALS_MAX, JOB_STEPS_BYTES_MAX, JOB_STEPS_MAX
-
-Kind = Literal["step", "cursor", "wait", "received", "elapsed", "signal", "output", "discard"]
-
-
-class Entry(Struct, frozen=True, array_like=True, gc=False):
-    """An entry of a job's step log. The field order is a stored format.
-
-    | ``kind`` | ``name`` | ``value`` | ``reference`` |
-    |---|---|---|---|
-    | ``step`` | The step | Its result | The job batch of its children, if any |
-    | ``cursor`` | The cursor | Its value | The step that it belongs to, if any |
-    | ``wait`` | The wait | The ack id of the last suspension | The awaited signal, if any |
-    | ``received`` | The wait | The signal's sequence number | The signal |
-    | ``elapsed`` | The wait | | |
-    | ``signal`` | The signal | Its value | Its id, if any |
-    | ``output`` | The step, if any | The output | |
-    | ``discard`` | | The sequence numbers of discarded output, as JSON | |
-
-    Attributes:
-        until_ms: When a wait times out, or 0.
-        attempt: The attempt that has written it, as its worker has counted.
-        copy_number: 0, or one more than the offset of the redriven copy that this attempt had.
-        author: The credential that has stored a step with a job batch.
-    """
-
-    kind: Kind
-    name: str
-    at_ms: int
-    value: bytes = b""
-    reference: str = ""
-    until_ms: int = 0
-    attempt: int = 0
-    copy_number: int = 0
-    sequence: int = 0
-    author: str = ""
-
-    @property
-    def size_bytes(self) -> int:
-        """The size that counts towards the job's limits."""
-        return len(self.name) + len(self.value) + len(self.reference)
-
-
-class Wait(NamedTuple):
-    """A wait for a signal, a time or both. A suspension lasts at most ``poll_s``."""
-
-    name: str
-    signal: str
-    timeout_s: float | None
-    poll_s: float
-
+from sprawl.util.step_entries import Entry, Kind, Wait
 
 # The kinds that share a limit, and its number of entries.
 _GROUPS: Final[dict[Kind, tuple[str, int]]] = {
@@ -72,11 +23,16 @@ _GROUPS: Final[dict[Kind, tuple[str, int]]] = {
     "signal": ("signals", JOB_SIGNALS_MAX),
     "output": ("outputs", JOB_OUTPUTS_MAX),
     "discard": ("outputs", JOB_OUTPUTS_MAX),
+    "received": ("ends", JOB_STEPS_MAX),
+    "elapsed": ("ends", JOB_STEPS_MAX),
 }
 # The task libraries' signals from children, whose names end like the id of their job batch.
 _CHILD_SIGNAL_PREFIXES: Final = ("sprawl.result.", "sprawl.resume.")
-_MEMORY_BYTES_PER_ENTRY: Final = 400
-_MEMORY_BYTES_EMPTY: Final = 2_000
+
+
+def entry_bytes(entry: Entry) -> int:
+    """Return the size that counts towards the job's limits."""
+    return len(entry.name) + len(entry.value) + len(entry.reference)
 
 
 class StepLog:
@@ -84,6 +40,8 @@ class StepLog:
 
     Attributes:
         entries: By sequence number, in order. Replaced cursors and discarded output are removed.
+        last_sequence: The number of the newest entry, or 0.
+        size_bytes: The size of all names and values.
         attempt_id: Identifies the attempt that has sent the last request.
         request_number: The highest number that this attempt has given to a request.
         pending_wait: The wait for which the job was last suspended, until that has ended.
@@ -93,7 +51,7 @@ class StepLog:
         self.entries: Final[dict[int, Entry]] = {}
         self.unwritten: Final[list[Entry]] = []
         self.attempt_id = ""
-        self.request_number = 0
+        self.request_number = self.last_sequence = self.size_bytes = 0
         self.pending_wait: Entry | None = None
         self.last_progress: Entry | None = None
         """The newest step, cursor or ended wait."""
@@ -103,33 +61,27 @@ class StepLog:
         self._unreceived: Final[dict[str, deque[Entry]]] = {}
         # The output that a retry would write again, by the name of its step or "".
         self._open_outputs: Final[dict[str, list[int]]] = {}
-        self._counts: Final = Counter[str]()
-        self._sizes: Final = Counter[str]()
+        # The number and the size of each group's entries.
+        self._totals: Final[dict[str, tuple[int, int]]] = {}
 
     @property
-    def last_sequence(self) -> int:
-        """The number of the newest entry, or 0."""
-        return next(reversed(self.entries), 0)
-
-    @property
-    def size_bytes(self) -> int:
-        """The size of all names and values."""
-        return self._sizes.total()
-
-    @property
-    def memory_bytes(self) -> int:
-        """An estimate of the memory that it uses."""
-        return _MEMORY_BYTES_EMPTY + self.size_bytes + len(self.entries) * _MEMORY_BYTES_PER_ENTRY
+    def has_open_output(self) -> bool:
+        """Whether a new attempt would discard some output."""
+        return bool(self._open_outputs)
 
     def after(self, sequence: int) -> list[Entry]:
         """Return the entries with a higher sequence number, in order."""
-        newest_first = reversed(self.entries.values())
-        return list(takewhile(lambda one: one.sequence > sequence, newest_first))[::-1]
+        found = []
+        for entry in reversed(self.entries.values()):
+            if entry.sequence <= sequence:
+                break
+            found.append(entry)
+        return found[::-1]
 
     def apply(self, entry: Entry) -> None:
         """Add an entry that is already stored, or has passed all checks."""
         kind, name = entry.kind, entry.name
-        self.entries[entry.sequence] = entry
+        self.entries[entry.sequence], self.last_sequence = entry, entry.sequence
         self._count(entry, 1)
         if kind == "output":
             self._open_outputs.setdefault(name, []).append(entry.sequence)
@@ -173,7 +125,8 @@ class StepLog:
 
         A step that is already stored keeps its value, and is returned. A repeated request adds nothing.
         """
-        named, existing, added = dict[str, Entry](), [], []
+        named: dict[str, Entry] = {}
+        existing, added = [], []
         is_repeat = 0 < request_number <= self.request_number
         for entry in entries:
             if entry.kind != "step":
@@ -262,18 +215,19 @@ class StepLog:
             self._count(entry, -1)
 
     def _count(self, entry: Entry, sign: int) -> None:
-        group, _ = _GROUPS.get(entry.kind, ("", 0))
-        self._counts[group] += sign
-        self._sizes[group] += sign * entry.size_bytes
+        group, change = _GROUPS[entry.kind][0], sign * entry_bytes(entry)
+        count, size = self._totals.get(group, (0, 0))
+        self._totals[group] = count + sign, size + change
+        self.size_bytes += change
 
     def _check_limits(self, added: Iterable[Entry]) -> None:
         totals: dict[str, tuple[int, int]] = {}
         for entry in added:
             group, count_max = _GROUPS[entry.kind]
-            count, size = totals.get(group) or (self._counts[group], self._sizes[group])
-            count, size = count + 1, size + entry.size_bytes
+            count, size = totals.get(group) or self._totals.get(group, (0, 0))
+            count, size = count + 1, size + entry_bytes(entry)
             if entry.kind == "cursor" and (old := self._named.get(("cursor", entry.name))):
-                count, size = count - 1, size - old.size_bytes
+                count, size = count - 1, size - entry_bytes(old)
             if count > count_max:
                 raise TooLarge(f"the job has reached its limit of {count_max} {group}")
             if size > JOB_STEPS_BYTES_MAX:

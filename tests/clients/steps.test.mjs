@@ -135,6 +135,24 @@ describe("steps", { concurrency: 4 }, () => {
     assert.match(events, /data: {"json":"d2"}[^]*event: end/);
   });
 
+  test("a retry that writes nothing discards the earlier output", async (context) => {
+    const job = await setUp(context).play(async (job) => {
+      if (job.attempt === 1) await fail(job.write("draft"));
+    });
+    await job.result(WAIT);
+    assert.deepEqual(await written(job), ["acknowledged"]);
+  });
+
+  test("a replay has all steps of a large log", async (context) => {
+    const { calls, count, play } = setUp(context);
+    const job = await play(async (job) => {
+      for (const number of range(7)) await job.step("make", () => (count(number), "x".repeat(1_000_000)));
+      if (job.attempt === 1) await fail();
+    });
+    await job.result(WAIT);
+    assert.deepEqual(Object.values(calls), Array(7).fill(1));
+  });
+
   test("a replay repeats no output after an entry that is missing", async (context) => {
     const job = await setUp(context).play(async (job) => {
       await job.cursor("unsaved", 0);

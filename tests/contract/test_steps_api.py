@@ -156,6 +156,21 @@ def test_cancelling_a_job_cancels_its_children_at_any_depth(queue):
     until(lambda: {queue.status(one)["state"] for one in job_ids} == {"cancelled"})
 
 
+def test_a_replay_of_large_logs_has_pages(queue):
+    jobs, names = [queue.start()[1] for _ in range(2)], list("abcdef")
+    for job in jobs:
+        for name in names:
+            queue.steps(job, step(name, "x" * 1_000_000))
+    body = {"jobs": [{"ack_id": job["ack_id"], "after": 0} for job in jobs]}
+    firsts = queue.call("POST", f"{queue.path}:steps", body)["results"]
+    assert [(len(one["entries"]), one["has_more"]) for one in firsts] == [(5, True), (0, True)]
+    for job, page in zip(jobs, firsts, strict=True):
+        entries = page["entries"]
+        while page.get("has_more"):
+            entries += (page := queue.steps(job, after=page["sequence"]))["entries"]
+        assert [one["name"] for one in entries] == names
+
+
 def test_children_cannot_start_after_their_parent_is_cancelled(queue):
     job_id, job = queue.start()
     queue.steps(job, step("children", None, job_batch=f"{job_id}.1"))

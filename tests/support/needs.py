@@ -374,7 +374,8 @@ def make_setup() -> str | None:
         return None
     profile = os.environ.get("SPRAWL_BUILD_PROFILE", "local")
     installed = _stamp("requirements/run.lock", "requirements/build.lock")
-    built = f"{profile} {_stamp('setup.py', 'pyproject.toml', 'native', 'sprawl/_hot')}"
+    sources = "setup.py", "pyproject.toml", "native", "sprawl/_hot", "sprawl/util/step_log.py"
+    built = f"{profile} {_stamp(*sources)}"
     is_done = done[0].read_text().startswith(installed) and done[1].read_text().strip() == built
     return str(python) if is_done else None
 

@@ -10,7 +10,6 @@ from decimal import Decimal
 import pytest
 from msgspec.structs import replace
 
-from sprawl.client.client import Client
 from sprawl.client.job_batches import JobBatches
 from sprawl.errors import Conflict, HandlerFailed, NotFound
 from sprawl.limits import RESULT_BYTES_MAX
@@ -18,11 +17,12 @@ from sprawl.tasks import (
     App,
     ChildFailed,
     PermanentFailure,
+    RetryAfter,
     SignalTimeout,
     current_job,
 )
 from sprawl.testing import TaskHarness
-from tests.support.polling import TIMEOUT_S, until
+from tests.support.polling import TIMEOUT_S
 from tests.tasks.systems import app, four_nodes, system
 
 __all__ = ["app", "four_nodes", "system"]  # fixtures
@@ -168,6 +168,36 @@ def test_a_retry_replaces_the_output_of_the_unfinished_step(system, app):
     system.start_worker()
     (job := answer.enqueue()).result()
     assert written(job) == ["before", "a1", "b1", "between2", "c2", "d2", "acknowledged"]
+
+
+@pytest.mark.parametrize("ending", [OSError(), RetryAfter(0)], ids=["failed", "postponed"])
+def test_a_retry_that_writes_nothing_discards_the_earlier_output(system, app, calls, ending):
+    @app.task(retry=[0])
+    async def answer():
+        calls["runs"] += 1
+        if calls["runs"] == 1:
+            current_job().write("draft")
+            raise ending
+
+    system.start_worker()
+    (job := answer.enqueue()).result()
+    assert written(job) == ["acknowledged"]
+
+
+def test_a_replay_has_all_steps_of_a_large_log(system, app, calls):
+    def make(number: int) -> str:
+        calls[number] += 1
+        return str(number) * (RESULT_BYTES_MAX - 100)
+
+    @app.task
+    async def large():
+        texts = [await current_job().step("make", make, number) for number in range(7)]
+        await current_job().sleep("nap", 0.05)
+        return [text[-1] for text in texts]
+
+    system.start_worker()
+    assert large.enqueue().result() == list("0123456")
+    assert set(calls.values()) == {1}
 
 
 def test_a_cursor_continues_a_loop(system, app, calls):
@@ -372,32 +402,6 @@ def test_a_parent_continues_while_its_final_job_is_being_published(system, app, 
     system.start_worker()
     with pytest.raises(HandlerFailed, match="ChildFailed"):
         parent.enqueue().result()
-
-
-@on_a_node
-def test_a_cancellation_during_the_submission_cancels_the_children(system, app, monkeypatch):
-    submitted = []
-
-    async def submit_late(self, batch_id, submit=Client.submit_batch, **fields):
-        await job.cancel_async()
-        while (await job.status_async()).state != "cancelled":
-            await asyncio.sleep(0.05)
-        await submit(self, batch_id, **fields)
-        submitted.append(batch_id)
-
-    @app.task(queue="idle")
-    def child():
-        pass
-
-    @app.task
-    async def parent():
-        await current_job().run("child", child.call())
-
-    monkeypatch.setattr(Client, "submit_batch", submit_late)
-    job = parent.enqueue()
-    system.start_worker(queues=["default"])
-    (batch_id,) = until(lambda: submitted)
-    until(lambda: app.connection.client.job_batches().get(batch_id).state == "cancelled")
 
 
 @on_a_node

@@ -21,6 +21,8 @@ export interface WireJob extends WireMessage {
   ack_id: string;
   /** For a redriven copy, the id of the original. */
   job_id?: string;
+  /** Set if an earlier delivery may have run the job, even if it used no attempt. */
+  redelivered?: boolean;
   confirm_start?: boolean;
   /** Set for a request whose reply the node takes from its ack or term. */
   reply_in_ack?: boolean;

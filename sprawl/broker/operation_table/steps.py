@@ -11,7 +11,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         steps.ApplySteps,
         BY_SUBSCRIPTION,
         lambda it, op: it.broker.steps.logs.apply(
-            op.subscription, op.requests, it.principal.name if it.principal else ""
+            op.subscription, op.batch, it.principal.name if it.principal else ""
         ),
         is_write=True,
         permission="consume",

@@ -12,6 +12,7 @@ from typing import Final, Literal
 from weakref import WeakKeyDictionary
 
 from sprawl import background
+from sprawl._hot.step_table import BOUNDS_ID, FIRST_HEADER
 from sprawl._native import Engine
 from sprawl.broker.explain.message_state import is_removed
 from sprawl.broker.messages.lookup import existing_topic_name, parse_message_id
@@ -20,11 +21,10 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.pacing import paced
 from sprawl.broker.steps.recovery import SignalRecovery
 from sprawl.broker.steps.service import Steps
-from sprawl.broker.steps.store import FIRST_HEADER, StepStore, decode_record
+from sprawl.broker.steps.store import StepStore, decode_record
 from sprawl.broker.tiers import Tiers
 from sprawl.broker.topics.names import reads_topic, subscribed_names
 from sprawl.client.message import Message
-from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
@@ -65,13 +65,14 @@ class StepCleaner:
         self._live_bytes: dict[str, int] = {}
         # The offset that a pass has reached, and the end of the rewrites that the bucket needs first.
         self._awaited_uploads: Final = WeakKeyDictionary[StepStore, tuple[int, int]]()
+        self._unvisited: Final = set(delivery.table.by_name)
+        delivery.table.watchers.append(lambda name, _config, _is_added: self._unvisited.add(name))
 
     async def run(self) -> None:
         """Clean until cancelled."""
         await background.every("broker.steps", _INTERVAL_S, self._clean_all)
 
     async def _clean_all(self) -> None:
-        self._steps.drop_closed()
         stores = await self._stores()
         self._live_bytes = {one.topic: self._live_bytes.get(one.topic, 0) for one in stores}
         for store in stores:
@@ -95,11 +96,17 @@ class StepCleaner:
                     await asyncio.sleep(_UPLOAD_POLL_S)
 
     async def _stores(self) -> list[StepStore]:
+        """Return the stores with a topic. A subscription without one is visited only when it is loaded."""
         steps, table = self._steps, self._delivery.table
+        async for name in paced(list(self._unvisited)):
+            if (live := table.by_name.get(name)) is not None and steps.has_steps(name):
+                steps.store_of(live)
+            if live is None or self._engine.has_all_metadata:
+                self._unvisited.discard(name)
         return [
-            steps.store_of(live)
-            async for live in paced(list(table.by_name.values()))
-            if table.is_owner(live) and steps.has_steps(live.name)
+            store
+            async for store in paced(steps.stores)
+            if table.is_owner(store.live) and steps.has_steps(store.live.name)
         ]
 
     def _share_bytes(self) -> int:
@@ -108,10 +115,7 @@ class StepCleaner:
         return self._tiers.disk_share_bytes(STEPS_DISK_PERCENT)
 
     async def _clean(self, store: StepStore, share_bytes: int) -> None:
-        if (
-            not await self._purge_if_uploaded(store)
-            or (partition := self._partition(store)) is None
-        ):
+        if not await self._purge_if_uploaded(store) or (partition := store.partition) is None:
             return
         if self._engine.has_all_metadata:
             (slot,) = self._view.cluster.slots([store.live.slot])
@@ -123,7 +127,7 @@ class StepCleaner:
         limit_bytes = max(share_bytes, live_bytes * _GROWTH)
         if self._tiers.cloud is None and partition["bytes"] > limit_bytes:
             await self._sweep(store, "space", share_bytes * 3 // 4)
-            size = (self._partition(store) or partition)["bytes"]
+            size = (store.partition or partition)["bytes"]
             self._live_bytes[store.topic] = size if size > share_bytes else 0
         elif self._is_expired(partition["oldest_ns"]):
             await self._sweep(store, "age")
@@ -131,7 +135,7 @@ class StepCleaner:
     async def _sweep(self, store: StepStore, goal: _Goal, size_bytes: int = 0) -> None:
         """Clean from the start of a topic: its expired part, down to ``size_bytes``, or all of it."""
         async with self._lock:
-            if (partition := self._partition(store)) is None:
+            if (partition := store.partition) is None:
                 return
             offset, end = partition["low_offset"], partition["high_offset"]
             while offset < end:
@@ -148,7 +152,7 @@ class StepCleaner:
                         break
                 offset = min(end, page.next_offset)
                 # A job that a seek repeats after its lookup moves its own log.
-                store.purge_offset = max(store.purge_offset, offset)
+                store.table.purge_offset = max(store.table.purge_offset, offset)
                 firsts = [one for one in page.messages if one.offset < offset]
                 for some in batched(firsts, _LOOKUPS_AT_ONCE, strict=False):
                     async with asyncio.TaskGroup() as group:
@@ -159,10 +163,10 @@ class StepCleaner:
                     await self._purge(store, offset)
                 for first in firsts:
                     store.evict_purged(_job_id_of(first))
-                now = self._partition(store)
+                now = store.partition
                 if now is None or (goal == "space" and now["bytes"] <= size_bytes):
                     return
-            if self._tiers.cloud is not None and (now := self._partition(store)) is not None:
+            if self._tiers.cloud is not None and (now := store.partition) is not None:
                 # A pass that has waited for an erasure must not shorten its purge.
                 earlier, _ = self._awaited_uploads.get(store, (0, 0))
                 self._awaited_uploads[store] = max(earlier, offset), now["high_offset"]
@@ -196,10 +200,10 @@ class StepCleaner:
         """Write the log that starts at ``first`` again, unless it can be removed."""
         job_id = _job_id_of(first)
         try:
-            may_run = await self._may_run(store, job_id, first)
+            may_run = job_id == BOUNDS_ID or await self._may_run(store, job_id, first)
             if may_run or not (goal == "space" or self._is_purged(job_id)):
-                with store.holding() as hold:
-                    log = await hold(job_id)
+                with store.holding() as held:
+                    log = await store.hold(job_id, held)
                     if may_run or not self._is_expired(log.changed_ms * _MS_NS):
                         await store.save([log])
         except SprawlError as error:
@@ -237,10 +241,6 @@ class StepCleaner:
         return (
             time_ns is not None and time_ns + STEPS_RETENTION_S * SECOND_NS <= self._view.now_ns()
         )
-
-    def _partition(self, store: StepStore) -> PartitionInfo | None:
-        topic = self._engine.topics.get(store.topic)
-        return topic["partitions"][0] if topic else None
 
 
 def _job_id_of(first: Message) -> str:

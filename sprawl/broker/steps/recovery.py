@@ -35,8 +35,8 @@ class SignalRecovery:
         job_ids = self._unchecked[store.topic]
         async for _ in paced(range(len(job_ids))):
             if self._is_subscribed(store, job_id := job_ids[-1]):
-                with store.holding() as hold:
-                    log = await hold(job_id)
+                with store.holding() as held:
+                    log = await store.hold(job_id, held)
                     wait = log.wait_to_end()
                     await store.commit([log])
                 if wait is not None:

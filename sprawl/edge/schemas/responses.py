@@ -311,12 +311,14 @@ class LeasedMessage(Message):
 
     With `confirm_start`, run it only after `:extend` with `started` has returned `ok`.
     A redriven copy has `job_id`, the id of the original. Any other job is identified by `id`.
+    `redelivered` is set after any earlier delivery, even one that used no attempt or preceded a redrive.
     """
 
     job_id: NotRequired[str]
     ack_id: str
     attempt: Count
     lease_until: Time
+    redelivered: NotRequired[bool]
     confirm_start: NotRequired[bool]
 
 

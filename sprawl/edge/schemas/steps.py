@@ -90,6 +90,7 @@ class JobStepsResult(TypedDict):
 
     `entries` also has the written steps that were stored before, and the state of the `wait`.
     `progress_attempt` is the last attempt that has stored a step or a cursor or has ended a wait, or 0.
+    With `has_more`, the response had no room for all entries; continue with `sequence` as `after`.
     With `rejected`, `error` is the problem.
     """
 
@@ -97,6 +98,7 @@ class JobStepsResult(TypedDict):
     entries: list[StepEntry]
     sequence: int
     progress_attempt: int
+    has_more: NotRequired[bool]
     error: NotRequired[dict[str, Any]]
 
 

@@ -31,7 +31,7 @@ from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError
 from sprawl.limits import JOB_WAIT_S_MAX
 from sprawl.security import rights
 from sprawl.security.principal import TicketJob
-from sprawl.util.step_log import Entry
+from sprawl.util.step_entries import Entry
 
 _END_ID: Final = "end"
 # This is also how long a reader can take to notice that its subscription has moved to another node.

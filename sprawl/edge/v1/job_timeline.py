@@ -1,42 +1,15 @@
 """Describe the entries of a job's step log."""
 
-from typing import Final, cast
+from typing import Final
 
-import orjson
-
+from sprawl._hot.step_requests import describe_entry
 from sprawl.broker.operations.requests.steps import ReadSteps, Timeline
 from sprawl.broker.services import BrokerServices
 from sprawl.edge.request.formats import rfc3339
 from sprawl.edge.schemas.job_status import JobStatus
-from sprawl.edge.schemas.steps import StepEntry, TimelinePage
-from sprawl.util.step_log import Entry
+from sprawl.edge.schemas.steps import TimelinePage
 
 _MS_NS: Final = 1_000_000
-_REFERENCE_FIELDS: Final = {
-    "step": "job_batch",
-    "wait": "signal",
-    "received": "signal",
-    "signal": "id",
-}
-
-
-def describe_entry(entry: Entry) -> StepEntry:
-    """Return an entry that is not output."""
-    found: dict[str, object] = {
-        "sequence": entry.sequence,
-        "kind": entry.kind,
-        "name": entry.name,
-        "at": rfc3339(entry.at_ms * _MS_NS),
-    }
-    if entry.attempt:
-        found["attempt"] = entry.attempt
-    if entry.value:
-        found["value"] = orjson.Fragment(entry.value)
-    if entry.until_ms:
-        found["until"] = rfc3339(entry.until_ms * _MS_NS)
-    if entry.reference and entry.kind in _REFERENCE_FIELDS:
-        found[_REFERENCE_FIELDS[entry.kind]] = entry.reference
-    return cast("StepEntry", found)
 
 
 def describe_page(page: Timeline) -> TimelinePage:

@@ -4,9 +4,10 @@ from functools import partial
 from typing import Annotated, Final
 
 import msgspec
-from msgspec import UNSET, Meta, structs
+from msgspec import Meta
 from starlette.responses import Response
 
+from sprawl._hot.step_requests import StepBatch, encode_value
 from sprawl.broker.operation_table.job_access import (
     MessageTarget,
     search_scope,
@@ -18,8 +19,6 @@ from sprawl.broker.operation_table.promotion import CHANGE_ERRORS, LOOKUP_ERRORS
 from sprawl.broker.operations.requests.steps import (
     ApplySteps,
     ReadSteps,
-    StepRequest,
-    StepResult,
     StoreSignal,
 )
 from sprawl.broker.search.cluster_search import complete_search
@@ -30,23 +29,19 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.derivation import endpoint
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.schemas.replies import Reply
 from sprawl.edge.schemas.steps import (
-    JobSteps,
     SignalReceipt,
     SignalRequest,
     StepsRequest,
     StepsResults,
-    StepWrite,
     TimelinePage,
 )
 from sprawl.edge.v1.job_status import OPEN_STATES, describe, look_up, select_delivery
-from sprawl.edge.v1.job_timeline import describe_entry, describe_page
-from sprawl.errors import InvalidRequest, NotFound, TooLarge
-from sprawl.limits import ACK_BODY_BYTES_MAX, RESULT_BYTES_MAX
+from sprawl.edge.v1.job_timeline import describe_page
+from sprawl.errors import NotFound
+from sprawl.limits import ACK_BODY_BYTES_MAX
 from sprawl.security import rights
 from sprawl.util.decoding import prepared
-from sprawl.util.step_log import Kind, Wait
 
 _BODY_ERRORS: Final = ("bad_json", "invalid_member", "missing_member", "storage_full", "too_large")
 _NULL: Final = b'{"json":null}'
@@ -66,10 +61,8 @@ PublisherKey = Annotated[str, Query("Shows that a publisher asks for its own job
 async def apply_steps(call: Call, name: str) -> Response:
     """Store the steps and the output of running jobs, read the stored steps, or suspend jobs."""
     require_feature(call.view.cluster, Feature.STEPS, "storing steps")
-    jobs = _decode_exactly(call.take_body(), StepsRequest).jobs
-    requests = [_request_of(one, f"/jobs/{index}") for index, one in enumerate(jobs)]
-    results = await call.run(ApplySteps(name, requests))
-    return json_response({"results": list(map(_describe_result, results))})
+    batch = StepBatch(_decode_exactly(call.take_body(), StepsRequest).jobs)
+    return json_response({"results": await call.run(ApplySteps(name, batch))})
 
 
 @endpoint(
@@ -84,7 +77,7 @@ async def signal_job(call: Call, job_id: str) -> SignalReceipt:
     """Send a signal to a job. It is stored until one of the job's waits receives it."""
     require_feature(call.view.cluster, Feature.STEPS, "a signal")
     it, request = call.execution(), _decode_exactly(call.take_body(), SignalRequest)
-    value = _NULL if request.value is None else _encode_value(request.value, "/value")
+    value = _NULL if request.value is None else encode_value(request.value, "")
     target = MessageTarget(job_id, request.topic, request.subscription, request.idempotency_key)
     if await find_job_batch(it, target) is not None:
         detail = f"{job_id} is a job batch, which takes no signals; use the id of one of its jobs"
@@ -146,53 +139,3 @@ def _decode_exactly[T](body: bytes, model: type[T]) -> T:
         return msgspec.json.decode(body, type=prepared(model))
     except msgspec.DecodeError, RecursionError, UnicodeDecodeError:
         return decode(body, model)
-
-
-def _request_of(job: JobSteps, pointer: str) -> StepRequest:
-    writes = [_entry_of(one, f"{pointer}/write/{index}") for index, one in enumerate(job.write)]
-    given = job.wait
-    wait = (
-        None
-        if given is None
-        else Wait(given.name, given.signal or "", given.timeout_s, given.poll_s)
-    )
-    if wait is not None and not wait.signal and wait.timeout_s is None:
-        detail = f"{pointer}/wait needs a signal, a timeout_s or both"
-        raise InvalidRequest(detail, code="missing_member", location=f"{pointer}/wait")
-    attempt_id = job.attempt_id or job.ack_id
-    return StepRequest(job.ack_id, attempt_id, job.attempt, job.number, job.after, writes, wait)
-
-
-def _entry_of(write: StepWrite, pointer: str) -> tuple[Kind, str, bytes, str]:
-    kind, value = write.kind, _encode_value(write.value, f"{pointer}/value")
-    unused = {"step": write.step} if kind == "step" else {"job_batch": write.job_batch}
-    for field, given in (unused | {"name": write.name if kind == "output" else None}).items():
-        if given is not None:
-            detail = f"{pointer}/{field} does not apply to the kind {kind}"
-            raise InvalidRequest(detail, code="invalid_member", location=f"{pointer}/{field}")
-    if kind == "output":
-        return kind, write.step or "", value, ""
-    if write.name is None:
-        detail = f"{pointer}/name is required for a {kind}"
-        raise InvalidRequest(detail, code="missing_member", location=f"{pointer}/name")
-    return kind, write.name, value, write.step or write.job_batch or ""
-
-
-def _encode_value(value: Reply, pointer: str) -> bytes:
-    if structs.astuple(value).count(UNSET) != len(value.__struct_fields__) - 1:
-        detail = f"{pointer} needs exactly one of json, base64, error and encrypted"
-        raise InvalidRequest(detail, code="invalid_member", location=pointer)
-    if len(encoded := msgspec.json.encode(value)) > RESULT_BYTES_MAX:
-        detail = f"{pointer} has {len(encoded)} bytes, and the limit is {RESULT_BYTES_MAX}"
-        raise TooLarge(detail, location=pointer)
-    return encoded
-
-
-def _describe_result(result: StepResult) -> dict[str, object]:
-    found: dict[str, object] = {
-        "result": result.result,
-        "entries": list(map(describe_entry, result.entries)),
-        "sequence": result.sequence,
-        "progress_attempt": result.progress_attempt,
-    }
-    return found if result.error is None else found | {"error": result.error}

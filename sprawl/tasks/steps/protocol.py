@@ -49,6 +49,7 @@ class StepResult(Struct):
     sequence: int
     progress_attempt: int
     error: dict[str, Any] | None = None
+    has_more: bool = False
 
 
 class StepBroker(Protocol):

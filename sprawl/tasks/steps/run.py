@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 from typing import Any, Final, NoReturn
 
 from msgspec import Raw
+from msgspec.structs import replace
 
 from sprawl.client._logging import get_logger
 from sprawl.client.job_timeline import TimelineEntry
@@ -225,6 +226,9 @@ class StepRun:
     async def _complete(self, request: StepRequest) -> None:
         self._unanswered = request
         result = await self._send(request)
+        while result.has_more and result.result == "ok":
+            page = await self._send(replace(request, write=(), wait=None, after=result.sequence))
+            result = replace(page, entries=result.entries + page.entries)
         self._unanswered, known = None, self._sequence
         if result.result == "rejected":
             self._rejection = str((result.error or {}).get("detail"))
@@ -284,6 +288,14 @@ class StepRun:
             raise JobStopped(f"job {self.message.job_id} is stopping: {lease.stop_reason}")
         if self._rejection is not None:
             raise StepError(self._rejection)
+
+
+async def discard_earlier_output(broker: StepBroker, message: LeasedMessage) -> None:
+    """Tell the broker of a run without steps or output, which replaces any unfinished one."""
+    request = StepRequest(message.lease.ack_id, message.attempt, secrets.token_hex(8), 0)
+    # The task has succeeded, and a cluster has no steps until its upgrade is finalized.
+    with suppress(SprawlError):
+        await broker.send(message.topic, request)
 
 
 def counted_attempt(attempt: int, progress_attempt: int) -> int:

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from typing import Final
 
+from sprawl._hot.step_table import StepLog
 from sprawl.broker.steps import service
 from sprawl.broker.steps.cleaner import StepCleaner
 from sprawl.broker.steps.service import Steps
 from sprawl.broker.steps.store import StepStore
-from sprawl.util.step_log import StepLog
 from tests.simulation.planted_bugs.bug import PlantedBug
 
 

@@ -90,6 +90,7 @@ export class TaskRouter implements JobPolicy {
       await this.#runs.get(job)?.close().catch(() => {});
       throw error;
     }
+    if (lease.wire.redelivered && !this.#runs.has(job)) await getRun().discardEarlierOutput();
     await this.#runs.get(job)?.close();
     // Its work has not started.
     if (typeName(result).endsWith("Generator")) throw new TypeError("a task must not return a generator");

@@ -272,7 +272,7 @@ pub(super) const MESSAGE_MEMBERS: [&str; 14] = [
 ];
 
 /// The fields that a node adds to a message that it returns.
-const ASSIGNED_MEMBERS: [&str; 12] = [
+const ASSIGNED_MEMBERS: [&str; 15] = [
     "id",
     "partition",
     "offset",
@@ -285,6 +285,9 @@ const ASSIGNED_MEMBERS: [&str; 12] = [
     "original_idempotency_key",
     "original_idempotency_key_base64",
     "job_id",
+    "redelivered",
+    "confirm_start",
+    "reply_in_ack",
 ];
 /// The bits of the first four, which every returned message has.
 const ALWAYS_ASSIGNED: u16 = 0b1111;

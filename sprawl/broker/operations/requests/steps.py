@@ -2,37 +2,16 @@
 
 from msgspec import Struct
 
+from sprawl._hot.step_requests import StepBatch
 from sprawl.broker.operations.requests.base import Operation
-from sprawl.util.step_log import Entry, Kind, Wait
+from sprawl.util.step_entries import Entry
 
 
-class StepRequest(Struct, gc=False):
-    """The request of one attempt. ``writes`` has the kind, name, value and reference of each entry."""
-
-    ack_id: str
-    attempt_id: str
-    attempt: int
-    number: int
-    after: int | None
-    writes: list[tuple[Kind, str, bytes, str]]
-    wait: Wait | None
-
-
-class StepResult(Struct, gc=False):
-    """The response to a ``StepRequest``. ``progress_attempt`` is the last one that stored a step."""
-
-    result: str
-    entries: list[Entry] = []
-    sequence: int = 0
-    progress_attempt: int = 0
-    error: dict[str, object] | None = None
-
-
-class ApplySteps(Operation[list[StepResult]], frozen=True):
+class ApplySteps(Operation[list[dict[str, object]]], frozen=True):
     """Run the requests of some attempts, and wait until their entries are durable."""
 
     subscription: str
-    requests: list[StepRequest]
+    batch: StepBatch
 
 
 class StoreSignal(Operation[bool], tag=210, frozen=True):

@@ -39,6 +39,7 @@ export interface StepResult {
   entries: Entry[];
   sequence: number;
   progress_attempt: number;
+  has_more?: boolean;
   error?: Problem;
 }
 

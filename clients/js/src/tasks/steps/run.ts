@@ -118,6 +118,13 @@ export class StepRun {
     });
   }
 
+  /** Tells the broker of a run without steps or output, which replaces any unfinished one. */
+  async discardEarlierOutput(): Promise<void> {
+    const request = { attempt: this.job.attempt, attempt_id: this.#attemptId, number: 0, write: [], wait: undefined, after: undefined };
+    // The task has succeeded, and a cluster has no steps until its upgrade is finalized.
+    await this.#connection.send(this.#lease.ackId, request).catch(() => {});
+  }
+
   /** Durably stores a step or a cursor. Returns its value as JSON, which for a step is the first one that was stored. */
   async store(write: Omit<Write, "value"> & { name: string }, value: unknown, what: string): Promise<unknown> {
     const [plain, key] = [encode(value, what), keyOf(write.kind, write.name)];
@@ -237,7 +244,12 @@ export class StepRun {
 
   async #complete(request: StepRequest): Promise<void> {
     this.#unanswered = request;
-    const { result, entries, sequence, progress_attempt, error } = await this.#send(request);
+    let response = await this.#send(request);
+    while (response.has_more && response.result === "ok") {
+      const page = await this.#send({ ...request, write: [], wait: undefined, after: response.sequence });
+      response = { ...page, entries: response.entries.concat(page.entries) };
+    }
+    const { result, entries, sequence, progress_attempt, error } = response;
     this.#unanswered = undefined;
     if (result === "rejected") throw (this.#rejection = new StepError(error?.detail));
     this.#progressAttempt = progress_attempt;

@@ -715,6 +715,9 @@ impl Scan<'_> {
                 out.extend_from_slice(b",\"job_id\":");
                 serde_json::to_writer(&mut *out, id).expect("a vector accepts any write");
             }
+            if attempts.delivered > 1 || original_id.is_some() {
+                out.extend_from_slice(b",\"redelivered\":true");
+            }
             if attempts.needs_confirmation() {
                 out.extend_from_slice(b",\"confirm_start\":true");
             }
