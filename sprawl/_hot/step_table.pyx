@@ -24,12 +24,15 @@ from sprawl.limits import KIB, MIB, STEPS_CACHE_BYTES
 BOUNDS_ID = "bounds"
 FIRST_HEADER = "first"
 
+# The simulation lowers these three.
+_BOUND_STEP = 1024
+_RECORD_BYTES = MIB
+# A chain is rewritten once it has this many records, if reading them costs more than rewriting.
+_CHAIN_RECORDS_MIN = 128
+
+cdef Py_ssize_t READ_COST_BYTES = 4 * KIB
 # Partitions that share a bound only cause more searches, and the number of bounds stays limited.
 cdef unsigned long long BOUNDS_COUNT = 4096
-cdef long long BOUND_STEP = 1024
-cdef Py_ssize_t RECORD_BYTES = MIB
-# A chain is rewritten once it has this many records, if reading them costs more than rewriting.
-cdef Py_ssize_t CHAIN_RECORDS_MIN = 128, READ_COST_BYTES = 4 * KIB
 cdef Py_ssize_t MEMORY_BYTES_EMPTY = 2_000, MEMORY_BYTES_PER_ENTRY = 400
 cdef bytes IDEMPOTENCY_KEY_HEADER = b"\x02", JOB_ID_HEADER = b"sprawl-job-id"
 cdef tuple FIRST = (FIRST_HEADER.encode(), b"1")
@@ -165,11 +168,14 @@ cdef class StepTable:
     cdef int extend_bounds(self, log, long long now_ns) except -1:
         if self.bounds_log is None:
             raise changed_error()
-        if self.bounds is None or log.offset < self.bounds.get(log.bound_name, 0):
-            return 0
-        bound = self.bounds[log.bound_name] = log.offset + BOUND_STEP
-        self.bounds_log.write([Entry("cursor", log.bound_name, 0, b"%d" % bound)], 0)
-        self.append(self.bounds_log, now_ns)
+        if self.bounds is None:
+            # Another replica may still have the lost bounds, which an empty log replaces.
+            if self.bounds_log.chain.last_offset is None:
+                self.append(self.bounds_log, now_ns)
+        elif log.offset >= self.bounds.get(log.bound_name, 0):
+            bound = self.bounds[log.bound_name] = log.offset + _BOUND_STEP
+            self.bounds_log.write([Entry("cursor", log.bound_name, 0, b"%d" % bound)], 0)
+            self.append(self.bounds_log, now_ns)
 
     cpdef append_record(self, log, Chain chain, list entries, long long now_ns, bint is_last):
         if not log.is_valid:
@@ -208,7 +214,7 @@ cdef class StepTable:
 
 cpdef bint is_long(log) except -1:
     cdef Py_ssize_t records_count = (<Chain?>log.chain).records_count
-    return records_count >= CHAIN_RECORDS_MIN and records_count >= log.size_bytes // READ_COST_BYTES
+    return records_count >= _CHAIN_RECORDS_MIN and records_count >= log.size_bytes // READ_COST_BYTES
 
 
 def pending_marks(logs):
@@ -230,7 +236,7 @@ cpdef list split_entries(list entries):
     cdef list parts = [[]]
     cdef Py_ssize_t size = 0
     for entry in entries:
-        if size >= RECORD_BYTES:
+        if size >= _RECORD_BYTES:
             parts.append([])
             size = 0
         parts[-1].append(entry)

@@ -203,7 +203,8 @@ def test_a_long_log_survives_crashes_and_its_limit(queue):
     if not queue.deployment.is_cluster:
         queue.deployment.stop(queue.deployment.nodes[0], is_graceful=False)
         queue.deployment.start_stopped()
-    found = values(queue.steps(queue.pull(), after=0))
+    first = queue.steps(job := queue.pull(), after=0)
+    found = values(first) + values(queue.steps(job, after=first["sequence"]))
     assert (len(found), found[2][2], found[202][2]) == (JOB_STEPS_MAX, large, 199)
     timeline = queue.status(job_id)["timeline"]
     assert (len(timeline["entries"]), timeline["next_after"]) == (1000, 1000)

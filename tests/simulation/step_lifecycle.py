@@ -18,7 +18,8 @@ from unittest.mock import patch
 import httpx
 
 from sprawl._native import slot_of
-from sprawl.broker.steps import cleaner, store
+from sprawl._hot import step_table
+from sprawl.broker.steps import cleaner
 from tests.accounting.deployment import Deployment
 from tests.simulation.http import Parser, encode_request
 from tests.simulation.nodes import SimulatedNode, SimulatedNodes
@@ -33,9 +34,9 @@ _LEASE_S: Final = 12
 _TOPIC: Final = "orders"
 # With each of these values, a few small jobs reach code that otherwise needs a large load.
 _LOWER_LIMITS: Final = (
-    (store, {"STEPS_CACHE_BYTES": 0}),
-    (store, {"_CHAIN_RECORDS_MIN": 3}),
-    (store, {"_RECORD_BYTES": 100}),
+    (step_table, {"STEPS_CACHE_BYTES": 0}),
+    (step_table, {"_CHAIN_RECORDS_MIN": 3}),
+    (step_table, {"_RECORD_BYTES": 100, "_BOUND_STEP": 1}),
     (cleaner, {"STEPS_DISK_PERCENT": 0, "_INTERVAL_S": 0.5, "_GROWTH": 1}),
 )
 

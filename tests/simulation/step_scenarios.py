@@ -59,9 +59,9 @@ class _Queue:
         (job,) = self.call("POST", f"{_WORK}:pull", {"max": 1, "wait_s": 5})["messages"]
         return job
 
-    def send(self, job: Json, **fields: object) -> Json:
+    def send(self, job: Json, node: object = None, **fields: object) -> Json:
         body = {"jobs": [{"ack_id": job["ack_id"], **fields}]}
-        return self.call("POST", f"{_WORK}:steps", body)["results"][0]
+        return self.call("POST", f"{_WORK}:steps", body, node=node)["results"][0]
 
     def text(self, size: int) -> str:
         return self._random.randbytes(size // 2).hex()
@@ -83,10 +83,13 @@ class _Queue:
         assert found["results"] == ["ok"]
         return job
 
-    def replay(self, job: Json) -> list[str]:
+    def replay(self, job: Json, node: object = None) -> list[str]:
         """Return the names of a leased job's steps, as they are stored."""
         self.empty_cache()
-        return _step_names(self.send(job, after=0))
+        names = _step_names(page := self.send(job, node, after=0))
+        while page.get("has_more"):
+            names += _step_names(page := self.send(job, node, after=page["sequence"]))
+        return names
 
     def timeline(self, job: Json) -> list[str]:
         return _step_names(self.call("GET", f"/v1/messages/{job['id']}:timeline"))
@@ -191,11 +194,8 @@ def largest_step_log_reaches_every_node(nodes: SimulatedNodes, _: Path) -> None:
     queue, names = _Queue(nodes, count=3), list(map(str, range(32)))
     job = queue.start(*names, size=MIB - KIB)
     queue.deployment.sprawlctl("tier", "compact", "-n", queue.node.url)
-    queue.empty_cache()
-    body = {"jobs": [{"ack_id": job["ack_id"], "after": 0}]}
     for node in queue.deployment.nodes:
-        (found,) = queue.call("POST", f"{_WORK}:steps", body, node=node)["results"]
-        assert _step_names(found) == names
+        assert queue.replay(job, node) == names
 
 
 def unreadable_steps_do_not_run_again(nodes: SimulatedNodes, _: Path) -> None:
@@ -214,6 +214,23 @@ def unreadable_steps_do_not_run_again(nodes: SimulatedNodes, _: Path) -> None:
     assert (lost["result"], intact["result"]) == ("rejected", "ok")
     assert f"the steps of job {job['id']} are lost: a gap" in lost["error"]["detail"]
     assert queue.call("POST", f"/v1/messages/{job['id']}:cancel", {})
+
+    # The bounds were unreadable too. They are now readable again, but do not cover this job.
+    queue.call("PUT", "/v1/topics/later", {})
+    queue.call("PATCH", _WORK, {"topics": ["jobs", "later"]})
+    queue.call("POST", "/v1/topics/later/messages", content="job")
+    with patch.object(store, "read_at", side_effect=Expired("a gap", code="message_expired")):
+        queue.store(later := queue.pull(), "a")
+    assert queue.replay(later) == ["a"]
+
+
+def new_jobs_need_no_search(nodes: SimulatedNodes, _: Path) -> None:
+    """A search can read every index on the disk."""
+    queue = _Queue(nodes)
+    first = queue.start("a")
+    with patch.object(store.StepStore, "_find_newest", side_effect=AssertionError):
+        second = queue.start("b")
+    assert [queue.replay(first), queue.replay(second)] == [["a"], ["b"]]
 
 
 def steps_drain_a_full_disk(nodes: SimulatedNodes, _: Path) -> None:
@@ -297,6 +314,7 @@ STEP_SCENARIOS: Final = {
         for one in (
             steps_expire_after_a_week,
             job_is_repeated_while_its_steps_expire,
+            new_jobs_need_no_search,
             large_step_log_is_moved,
             largest_step_log_reaches_every_node,
             unreadable_steps_do_not_run_again,
