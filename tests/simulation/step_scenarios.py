@@ -162,7 +162,7 @@ def job_is_repeated_while_its_steps_expire(nodes: SimulatedNodes, _: Path) -> No
     with patch.object(StepCleaner, "_move", move_and_stall):
         queue.pass_days(6)
         queue.pass_days(2)
-        assert errors == [None]
+        assert errors == [None, None]  # The bounds, and the job.
         queue.call("POST", f"{_WORK}:seek", {"from": "earliest"})
         queue.store(job := queue.pull(), "b")
         time.sleep(30)
