@@ -47,7 +47,12 @@ export interface ClientOptions {
   token?: Token;
   /** The deadline of a call, including retries. The default is 30,000. */
   timeoutMs?: number;
-  /** Replaces the HTTP implementation. */
+  /**
+   * Replaces the HTTP implementation.
+   *
+   * In Node.js, the default has its own connections, so tools that patch `node:http`, such as nock and
+   * tracers, do not see its requests.
+   */
   transport?: Transport;
   /** Keys with which to encrypt and decrypt all payloads end to end. */
   encryption?: Encryption;

@@ -131,7 +131,11 @@ export class Job extends Message {
     this.#sink = sink;
   }
 
-  /** Aborted by a cancellation or a lost lease, and at the worker's `timeoutMs` or `drainTimeoutMs`. Pass it to `fetch` and the like. */
+  /**
+   * Aborted by a cancellation or a lost lease, and at the worker's `timeoutMs` or `drainTimeoutMs`. Pass it to `fetch` and the like.
+   *
+   * Any number of calls can share it.
+   */
   get signal(): AbortSignal {
     return this.#lease.controller.signal;
   }

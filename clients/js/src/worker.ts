@@ -30,7 +30,7 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   drainTimeoutMs?: number;
   /** Time to retry an unreachable cluster. The default is `Infinity`. */
   outageTimeoutMs?: number;
-  /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
+  /** Identifies the worker in listings. The default is `HOST:PID` in Node.js, and otherwise `browser-` with a random suffix. */
   workerName?: string;
   /** Fail a request if JSON would lose part of its reply. The default is true. Otherwise `JSON.stringify` decides. */
   strictReplies?: boolean;
