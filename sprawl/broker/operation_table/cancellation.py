@@ -117,6 +117,10 @@ async def _cancel_as_owner(it: Execution, op: CancelDelivery) -> CancelResult:
             "seek the subscription first",
             code="subscription_conflict",
         )
+    if state.name == "settled" and it.broker.dead_letters.redrives.has_ledger(live):
+        # A later redrive removes a cancelled copy, but the ledger keeps its outcome.
+        status = await it.broker.explainer_of(live).explain(op.message_id)
+        return "cancelled" if status.state == "cancelled" else "settled"
     return _CANCEL_RESULT_BY_STATE[state.name]
 
 
