@@ -4,6 +4,8 @@
  */
 export class BrokerClock {
   #offsetMs = 0;
+  /** The last time that was parsed. A `Date` header changes only once a second. */
+  #parsed = { time: "", timeMs: NaN };
 
   now(): number {
     return Date.now() + this.#offsetMs;
@@ -16,7 +18,8 @@ export class BrokerClock {
    * @param toleranceMs How far `time` may be behind the node's clock.
    */
   observe(time: string, sentMs: number, toleranceMs: number): void {
-    const timeMs = Date.parse(time);
+    if (time !== this.#parsed.time) this.#parsed = { time, timeMs: Date.parse(time) };
+    const { timeMs } = this.#parsed;
     if (Number.isNaN(timeMs)) return;
     const [minMs, maxMs] = [timeMs - Date.now(), timeMs + toleranceMs - sentMs];
     this.#offsetMs = Math.min(Math.max(this.#offsetMs, minMs), maxMs);
