@@ -362,7 +362,7 @@ class CommitSignal:
 
     def __new__(cls) -> Self: ...
     def fileno(self) -> int:
-        """Return a descriptor that is readable while ``take_subscription_records`` has a result."""
+        """Return a descriptor that becomes readable when ``take_synced`` has a result."""
 
     def ring(self) -> None:
         """Wake the commit thread because new data is ready."""

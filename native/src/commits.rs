@@ -6,11 +6,10 @@
 use crate::journal::CommitWriter;
 use crate::slice::Slice;
 use crate::state::{EngineState, locked};
+use crate::wakeup_pipe::WakeupPipe;
 use pyo3::prelude::*;
 use sprawl_core::log::GroupCommit;
-use std::io::{Error, Read, Write};
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixStream;
+use std::io::Error;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -29,12 +28,14 @@ struct Wakeups {
     has_data: bool,
     /// The commit thread should return to Python.
     is_interrupted: bool,
+    /// The commit thread needs a notification, which is a system call even if nothing waits.
+    is_sleeping: bool,
 }
 
 #[derive(Default)]
 struct Completed {
-    /// End LSN and mark of the newest commit that the event loop has not taken. While set, one
-    /// wakeup byte is in the socket.
+    /// End LSN and mark of the newest commit that the event loop has not taken. Setting it wakes
+    /// the loop.
     newest: Option<(u64, u64)>,
     commits: u64,
     log_bytes: u64,
@@ -48,27 +49,33 @@ pub struct CommitSignal {
     calls: Mutex<Wakeups>,
     changed: Condvar,
     completed: Mutex<Completed>,
-    near: UnixStream,
-    far: UnixStream,
+    loop_wakeup: WakeupPipe,
 }
 
 #[pymethods]
 impl CommitSignal {
     #[new]
     fn new() -> PyResult<Self> {
-        let (near, far) = UnixStream::pair()?;
-        near.set_nonblocking(true)?;
-        far.set_nonblocking(true)?;
-        Ok(Self { calls: Mutex::default(), changed: Condvar::new(), completed: Mutex::default(), near, far })
+        let loop_wakeup = WakeupPipe::new()?;
+        Ok(Self {
+            calls: Mutex::default(),
+            changed: Condvar::new(),
+            completed: Mutex::default(),
+            loop_wakeup,
+        })
     }
 
     fn fileno(&self) -> i32 {
-        self.near.as_raw_fd()
+        self.loop_wakeup.fileno()
     }
 
     fn ring(&self) {
-        locked(&self.calls).has_data = true;
-        self.changed.notify_one();
+        let mut calls = locked(&self.calls);
+        calls.has_data = true;
+        if std::mem::take(&mut calls.is_sleeping) {
+            drop(calls);
+            self.changed.notify_one();
+        }
     }
 
     fn call(&self) {
@@ -83,12 +90,9 @@ impl CommitSignal {
     }
 
     fn take_synced(&self) -> PyResult<Option<(u64, u64)>> {
-        let mut completed = locked(&self.completed);
-        let newest = completed.newest.take();
-        if newest.is_some() {
-            (&self.near).read_exact(&mut [0])?;
-        }
-        Ok(newest)
+        // In this order, a report in between causes a needless wakeup instead of a lost one.
+        self.loop_wakeup.clear()?;
+        Ok(locked(&self.completed).newest.take())
     }
 
     fn counts(&self) -> PyCounts {
@@ -108,7 +112,9 @@ impl CommitSignal {
             if left.is_zero() {
                 return false;
             }
+            calls.is_sleeping = true;
             calls = self.changed.wait_timeout(calls, left).unwrap_or_else(PoisonError::into_inner).0;
+            calls.is_sleeping = false;
         }
         calls.has_data = false;
         true
@@ -128,10 +134,10 @@ impl CommitSignal {
         completed.sum_ns += nanos;
         completed.buckets.resize(BUCKETS, 0);
         completed.buckets[bucket.min(BUCKETS - 1)] += 1;
-        if completed.newest.replace((commit.end_lsn, commit.mark)).is_none() {
-            (&self.far).write_all(&[0])?;
-        }
-        Ok(())
+        let is_awake = completed.newest.replace((commit.end_lsn, commit.mark)).is_some();
+        // The woken loop often preempts this thread, and would then block on the lock.
+        drop(completed);
+        if is_awake { Ok(()) } else { self.loop_wakeup.wake() }
     }
 }
 

@@ -47,6 +47,7 @@ mod state;
 mod subscription;
 mod transaction_checkpoint;
 mod ttl_index;
+mod wakeup_pipe;
 
 #[pymodule(gil_used = false)]
 mod _native {
