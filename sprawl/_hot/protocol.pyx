@@ -42,6 +42,28 @@ cdef Py_ssize_t DEFERRED_BYTES_MAX = DEFERRED_RESPONSE_BYTES_MAX
 cdef Py_ssize_t next_serial = 0
 
 
+cdef inline bint is_lone_slow_request(object step) except -1:
+    """Return whether the engine has only parsed a request. ``serve_slow_request`` then schedules the tick."""
+    return type(step) is tuple and (<tuple>step)[1] == COLD and (<tuple>step)[0] is None
+
+
+cdef int serve_slow_request(Protocol protocol, object request) except -1:
+    """Pass a request to the consumer queues, or else to the host."""
+    cdef Port port = protocol.port
+    if (
+        port.serve_consumer is None
+        or request.is_sqs
+        or request.has_remote_owner
+        or not port.serve_consumer(protocol, request)
+    ):
+        port.schedule()
+        port.host.request(protocol, request)
+    elif not port.tick_scheduled and (port.consumers.is_write_due or port.engine.is_dirty()):
+        # A pull that only waits, with or without deferred acks, needs no tick.
+        port.schedule()
+    return 0
+
+
 cdef class Protocol(ClientSocket):
     """One client connection. Implements ``sprawl._hot.interfaces.Connection``."""
 
@@ -181,7 +203,7 @@ cdef class Protocol(ClientSocket):
         else:
             step = self.connection.receive(data, port.time.value(started))
         port.receive_time.add(read_clock(CLOCK_MONOTONIC) - started)
-        if not port.tick_scheduled:
+        if not port.tick_scheduled and not is_lone_slow_request(step):
             port.schedule()
         if type(step) is bytes:
             if may_defer and len(<bytes>step) <= DEFERRED_BYTES_MAX:
@@ -264,11 +286,13 @@ cdef class Protocol(ClientSocket):
         self.in_slow_path = False
         if not self.is_open:
             return
+        step = None
         if close or self.is_draining:
             self.close()
         else:
-            self.resume()
-        if self.port.engine.is_dirty():
+            step = self.connection.resume(self.port.now())
+            self.continue_with(step)
+        if step is not None or self.port.engine.is_dirty():
             self.port.schedule()
 
     def forward_request(self, bytes request, node_id):
@@ -369,13 +393,8 @@ cdef class Protocol(ClientSocket):
             try:
                 if kind == UPGRADE:
                     port.host.upgrade(self, payload)
-                elif (
-                    port.serve_consumer is None
-                    or payload.is_sqs
-                    or payload.has_remote_owner
-                    or not port.serve_consumer(self, payload)
-                ):
-                    port.host.request(self, payload)
+                else:
+                    serve_slow_request(self, payload)
             except Exception as error:
                 # This can run in a callback shared by all connections, so fail only this one.
                 port.loop.call_exception_handler({"message": "request handler failed", "exception": error})
