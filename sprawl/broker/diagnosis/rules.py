@@ -45,6 +45,7 @@ class UnusedTopic(NamedTuple):
     name: str
     exists: bool = False
     suggestion: str | None = None
+    is_restorable: bool = False
 
 
 class SkippedTopic(NamedTuple):
@@ -84,6 +85,7 @@ class Observation:
     is_throttled: bool = False
     has_idle_consumer: bool = False
     webhook_failures: int = 0
+    paused_keys: int = 0
     unused_topic: UnusedTopic | None = None
     skipped_topic: SkippedTopic | None = None
     transaction_topic: str | None = None
@@ -403,6 +405,13 @@ def _unused_topic(seen: Observation) -> Diagnosis | None:
     if (topic := seen.unused_topic) is None:
         return None
     edit = f"sprawlctl subscription edit {seen.name}"
+    if topic.is_restorable:
+        return finding(
+            "topic_deleted",
+            f"Topic {topic.name} was deleted, and a publish would give its name to a new topic.",
+            f"To get its messages back, run: sprawlctl topic undelete {topic.name}",
+            warns=False,
+        )
     if topic.suggestion is None:
         return finding(
             "topic_not_found",
@@ -474,9 +483,12 @@ def _throughput_limit(seen: Observation) -> Diagnosis | None:
         keys = "1 key is" if states.throttled_keys == 1 else f"{states.throttled_keys:,} keys are"
         cause = f"{keys} at the {key_rate}"
     elif seen.stats.withheld > states.blocked and seen.has_idle_consumer:
-        code = "in_flight_limit"
+        code, cause = "in_flight_limit", "Keys are at their limit of leases"
         action = f"To see the overrides, run: sprawlctl subscription key ls {seen.name}"
-        cause = "Keys are paused or at their limit of leases"
+        if paused := seen.paused_keys:
+            code = "key_paused"
+            cause = "1 key is paused" if paused == 1 else f"{paused:,} keys are paused"
+            cause += " and others may be at their limit of leases" if seen.stats.in_flight else ""
     elif not seen.has_idle_consumer:
         code, action = "workers_busy", "If the backlog keeps growing, add workers or concurrency."
         cause = "All workers are busy"

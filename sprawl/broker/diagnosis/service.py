@@ -83,6 +83,7 @@ class Diagnoses:
         if stats.health is None:
             return None
         workers = self._delivery.workers.by_consumer(live)
+        overrides = self._delivery.table.key_overrides
         observation = Observation(
             name=live.name,
             config=live.config,
@@ -97,6 +98,7 @@ class Diagnoses:
             is_throttled=live.is_throttled,
             has_idle_consumer=live.has_idle_consumer,
             webhook_failures=self._push.consecutive_failures(live.name),
+            paused_keys=stats.withheld and overrides.count_paused(live.number),
             unused_topic=await self._find_unused_topic(live, stats, principal),
             skipped_topic=await self._find_skipped_topic(live, stats),
             transaction_topic=await self._find_open_transaction(stats),
@@ -170,10 +172,19 @@ class Diagnoses:
         unused = (one for one in named if lists_all or not one.exists)
         missing = None if stats.partitions_count else UnusedTopic(live.config.topics[0])
         for topic in islice(unused, _TOPICS_EXAMINED_MAX):
+            if not topic.exists and self._is_restorable(topic.name):
+                return topic._replace(is_restorable=True)
             if suggestion := await self._suggest_topic(live, topic, principal):
                 return topic._replace(suggestion=suggestion)
             missing = missing or (None if topic.exists else topic)
         return missing
+
+    def _is_restorable(self, name: str) -> bool:
+        try:
+            self._engine.topics.plan_undelete(name, None, rename=True)
+        except SprawlError:
+            return False
+        return True
 
     async def _suggest_topic(
         self, live: LiveSubscription, topic: UnusedTopic, principal: Principal | None

@@ -33,7 +33,7 @@ _CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
 }
 _CANCEL_EFFECT_TEXTS: Final[Mapping[CancelResult, str]] = {
     **dict.fromkeys(("cancelled", "uncertain"), "does not deliver the cancelled message"),
-    "stopping": "tells its worker to stop the running job, and does not retry it",
+    "stopping": "does not retry the running job and asks its worker to stop it",
 }
 
 

@@ -2,7 +2,8 @@
 
 A schedule belongs to the credential that created it. An admin that writes it takes it over only if
 that credential may not publish it. Others see it only if they may read its topic, because it
-contains the payload.
+contains the payload. The list has no payloads, so it also shows a schedule to a monitor that may
+describe its topic.
 """
 
 import asyncio
@@ -268,7 +269,7 @@ class ScheduleAdmin:
             and name.startswith(request.prefix)
             and request.topic in ("", one.definition.config.topic)
             and request.author in ("", one.definition.author_name)
-            and _may_see(principal, one)
+            and _may_list(principal, one)
         )
         found = [_status(self._table.by_name[name]) for name in nsmallest(request.limit, names)]
         if any(one.is_revoked for one in found):
@@ -367,6 +368,12 @@ def _is_author(principal: Principal | None, schedule: Schedule) -> bool:
 def _may_see(principal: Principal | None, schedule: Schedule) -> bool:
     topic = schedule.definition.config.topic
     return _is_author(principal, schedule) or rights.may_read(principal, topic)
+
+
+def _may_list(principal: Principal | None, schedule: Schedule) -> bool:
+    topic = schedule.definition.config.topic
+    is_monitored = rights.may_monitor(principal) and rights.may_describe(principal, topic)
+    return is_monitored or _may_see(principal, schedule)
 
 
 def _require_author(principal: Principal | None, schedule: Schedule) -> None:

@@ -99,6 +99,11 @@ class KeyOverrides:
         stored = self._by_subscription.get(number)
         return 0 if stored is None else len(stored.keys)
 
+    def count_paused(self, number: int) -> int:
+        """Return the number of paused keys of the subscription with this id."""
+        stored = self._by_subscription.get(number)
+        return 0 if stored is None else sum(one.paused for one in stored.by_key.values())
+
     def get(self, number: int, key: bytes) -> KeyOverride:
         """Return a key's override, which is empty if it has none."""
         stored = self._by_subscription.get(number)

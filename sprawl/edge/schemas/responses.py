@@ -42,7 +42,10 @@ class Problem(TypedDict):
 
 
 class Partition(TypedDict):
-    """The replicas, offset range and storage of one partition."""
+    """The replicas, offset range and storage of one partition.
+
+    One that has had a transaction has a `last_stable_offset`, where its oldest open one starts.
+    """
 
     partition: Count
     leader: str | None
@@ -51,6 +54,7 @@ class Partition(TypedDict):
     epoch: Count
     low_offset: Count
     high_offset: Count
+    last_stable_offset: NotRequired[Count]
     tiers: JsonObject
     slot: NotRequired[Count]
     oldest: NotRequired[Time | None]

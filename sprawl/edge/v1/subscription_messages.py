@@ -1,7 +1,7 @@
 """The handlers that list a subscription's jobs and retry the failed ones."""
 
 import re
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from codecs import getincrementaldecoder
 from typing import Final, cast, get_args
 
@@ -25,7 +25,7 @@ from sprawl.edge.request.formats import progress_fields, rfc3339_or_none
 from sprawl.edge.schemas.explain import ListedState, Retried, UnsettledMessage, UnsettledMessagePage
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.v1.job_attempts import FINISHED_STATES, describe_finished
-from sprawl.errors import Conflict, InvalidRequest
+from sprawl.errors import Conflict, InvalidRequest, invalid_parameter
 from sprawl.limits import KEY_BYTES_MAX, MESSAGE_LIST_PAGE_MAX
 from sprawl.security import rights
 
@@ -39,6 +39,7 @@ _HISTORY_TOKEN: Final = re.compile(r"history-([0-9]{1,4})-([0-9]{1,18})")
     parameters=(
         Parameter("state", ListedState, "The default is all with `key`, else the unsettled ones."),
         Parameter("key", str, "List only the messages with this key."),
+        Parameter("key_base64", str, "Like `key`, in base64 or base64url, for a binary key."),
         Parameter("task", str, "List only the jobs of this task."),
         Parameter("limit", integer(1, MESSAGE_LIST_PAGE_MAX), "Maximum number of messages."),
         PAGE[1],
@@ -97,12 +98,22 @@ async def list_subscription_messages(call: Call, name: str) -> UnsettledMessageP
 
 
 def _key_of(call: Call) -> bytes | None:
-    if (key := call.query.get("key")) is None:
-        return None
-    if not 0 < len(encoded := key.encode(errors="replace")) <= KEY_BYTES_MAX:
-        detail = f"key has {len(encoded)} bytes; a key has 1 to {KEY_BYTES_MAX}"
+    match call.query.get("key"), call.query.get("key_base64"):
+        case None, None:
+            return None
+        case str(text), None:
+            key = text.encode(errors="replace")
+        case None, str(text):
+            try:
+                key = b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
+            except ValueError:
+                raise invalid_parameter(f"key_base64 {text[:64]!r} is not base64") from None
+        case _:
+            raise invalid_parameter("give either key or key_base64, not both")
+    if not 0 < len(key) <= KEY_BYTES_MAX:
+        detail = f"key has {len(key)} bytes; a key has 1 to {KEY_BYTES_MAX}"
         raise InvalidRequest(detail, code="invalid_parameter", location="key")
-    return encoded
+    return key
 
 
 def _start_of(token: str) -> Position:

@@ -264,7 +264,7 @@ def _details(call: Call, topic: TopicInfo) -> Topic:
 
 
 def _partition(partition: PartitionInfo, slot: SlotView) -> responses.Partition:
-    return {
+    described: responses.Partition = {
         "partition": partition["partition"],
         "leader": slot.leader,
         "replicas": slot.replicas,
@@ -277,6 +277,9 @@ def _partition(partition: PartitionInfo, slot: SlotView) -> responses.Partition:
         "newest": rfc3339_or_none(partition["newest_ns"]),
         "tiers": _tiers(partition["tiers"]),
     }
+    if "last_stable_offset" in partition:
+        described["last_stable_offset"] = partition["last_stable_offset"]
+    return described
 
 
 def _tiers(tiers: UsageByTier) -> dict[str, object]:

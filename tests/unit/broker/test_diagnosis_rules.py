@@ -146,6 +146,17 @@ def test_in_flight_limit_applies_per_partition():
     assert with_leases(4, 4) is None
 
 
+@pytest.mark.parametrize(
+    ("paused_keys", "code", "cause"),
+    [(0, "in_flight_limit", "Keys are at their limit"), (1, "key_paused", "1 key is paused,")],
+)
+def test_a_paused_key_is_not_reported_as_a_limit(paused_keys, code, cause):
+    seen = observe(has_idle_consumer=True, paused_keys=paused_keys)
+    seen.stats.withheld = 100
+    found = diagnose(seen)
+    assert (found.code, found.detail[: len(cause)]) == (code, cause)
+
+
 def test_cause_of_a_stall_is_followed_by_the_loss():
     seen = observe(requested_s=600, health={"imminent_loss": Loss(ago(-300), "age", 0.9)})
     assert diagnose(seen).detail == (
