@@ -86,7 +86,8 @@ def test_a_running_job_is_cancelled_by_keyboard(page, node, api):
     assert heartbeat(api, queue, jobs) == ["ok"]
 
     page.press(ENTER)
-    page.expect("tells its worker to stop", "dialog")
+    page.expect("asks its worker to stop it", "dialog")
+    page.expect("A Celery task, an SQS consumer or a webhook request runs to the end", "dialog")
     page.tab_to("Cancel job")
     page.press(ENTER)
     page.expect("Stopping", ".page-header .badge")

@@ -9,7 +9,7 @@ import { link } from "../lib/router.js";
 import { Badge, Notice } from "./feedback.js";
 
 /**
- * @import { Member, Resource } from "../lib/types.js"
+ * @import { Findings, Member, Resource } from "../lib/types.js"
  * @typedef {{code: string, severity: "warning" | "info", detail: string, action: string}} Diagnosis
  * @typedef {Diagnosis & {subscription?: string, group?: string}} Warning
  */
@@ -44,21 +44,23 @@ export function DiagnosisNotice({ diagnosis, related }) {
 /**
  * @param {string} path
  * @param {AbortSignal} signal
+ * @returns {Promise<Findings<Warning>>}
  */
 async function loadWarnings(path, signal) {
   /** @type {Warning[]} */
   const warnings = [];
-  let token = "";
+  let [token, isComplete] = ["", true];
   for (let index = 0; index < PAGES_MAX && warnings.length <= WARNINGS_SHOWN_MAX; index++) {
     const page = await get(path, { page_token: token }, signal);
     warnings.push(...page.diagnoses);
     token = page.next_page_token;
+    isComplete &&= page.complete ?? true;
     if (!token) break;
   }
-  return warnings;
+  return { items: warnings, isComplete: isComplete && !token };
 }
 
-/** @type {(path: string) => Resource<Warning[]>} */
+/** @type {(path: string) => Resource<Findings<Warning>>} */
 export const useWarnings = (path) =>
   useResource((/** @type {AbortSignal} */ signal) => loadWarnings(path, signal), [path], WARNINGS_POLL_MS);
 

@@ -36,6 +36,7 @@ export function Loaded({ resource: { data, error, reload }, children }) {
         ? html`<span>Retrying… ${data && "The data below may be out of date."}</span>`
         : html`<button onClick=${reload}>Try again</button>`}
     <//>
+    ${data?.incomplete && html`<${Notice} tone="warn">${sentence(data.incomplete)}.<//>`}
     ${data ? children(data) : (!error || isExplained) && html`
       <div class="empty loading" role="status">${error ? "Waiting for the cluster…" : "Loading…"}</div>`}`;
 }

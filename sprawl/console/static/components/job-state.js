@@ -1,7 +1,6 @@
 // @ts-check
 // Shows the state of a job, and the progress that its handler reports.
 import { count, percent, sentence } from "../lib/format.js";
-import { stringify } from "../lib/json.js";
 import { html } from "../lib/preact.js";
 import { Badge } from "./feedback.js";
 
@@ -46,9 +45,10 @@ export function progressBar(progress) {
 /**
  * Return a report as text, unless its bar already shows all of it.
  * @param {unknown} progress
+ * @param {string} [source] Its JSON.
  * @returns {string | null}
  */
-export function progressText(progress) {
+export function progressText(progress, source = "") {
   if (measure(progress)?.isComplete) return null;
-  return typeof progress === "string" ? progress : stringify(progress);
+  return typeof progress === "string" ? progress : source;
 }

@@ -1,10 +1,12 @@
 // A table of messages whose rows expand to show the details.
-import { NONE, plural, time } from "../lib/format.js";
+import { plural, time } from "../lib/format.js";
 import { headersOf } from "../lib/headers.js";
 import { splitReason } from "../lib/messages.js";
+import { formatBytes } from "../lib/notation.js";
 import { html, useState } from "../lib/preact.js";
 import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
+import { exactText, keyCell, wholeKey } from "./key.js";
 import { Facts } from "./page.js";
 import { Payload, Preview } from "./payload.js";
 import { cells, headings } from "./table.js";
@@ -14,12 +16,11 @@ const POSITION = [
   ["Offset", (message) => String(message.offset), "number mono"],
 ];
 
-const keyOf = ({ key, key_base64 }) => key ?? (key_base64 ? `base64:${key_base64}` : NONE);
 const explainLink = ({ id }) => html`<a class="button" href=${link("messages", id)}>Explain</a>`;
 
 function headerValue(value) {
   if (value === null) return html`<span class="tag">null</span>`;
-  return html`<code>${value.base64 ? `base64:${value.base64}` : value}</code>`;
+  return html`<code>${exactText(value.includes?.("\n") ? value : formatBytes(value))}</code>`;
 }
 
 export function MessageDetails({ message, children }) {
@@ -36,7 +37,7 @@ export function MessageDetails({ message, children }) {
         <${Facts} items=${[
           ["ID", html`<code>${message.id}</code>`],
           ["Timestamp", html`<code>${message.timestamp}</code>`],
-          ["Key", html`<code>${keyOf(message)}</code>`],
+          ["Key", html`<code>${wholeKey(message)}</code>`],
           ["Content type", message.content_type],
         ]} />
         ${headers.length > 0 && html`<h3>Headers</h3><${Facts} items=${headers} />`}
@@ -56,7 +57,7 @@ function Row({ message, columns, actions, onOpen }) {
     <tr class="expandable" onPointerDown=${onOpen} onClick=${toggle}>
       <td><button class="disclosure" aria-expanded=${isOpen}>${time(message.timestamp)}</button></td>
       ${cells(columns, message)}
-      <td class="mono clip" data-label="Key">${keyOf(message)}</td>
+      <td class="mono key" data-label="Key">${keyCell(message)}</td>
       <td class="mono fill" data-label="Value"><${Preview} message=${message} /></td>
     </tr>
     ${isOpen && html`

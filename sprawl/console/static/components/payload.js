@@ -1,15 +1,14 @@
 // Shows a message's value as JSON, text or a hex dump.
 import { bytes } from "../lib/format.js";
 import { highlight, syntaxError } from "../lib/json.js";
+import { isEncrypted } from "../lib/messages.js";
+import { decodeBase64 } from "../lib/notation.js";
 import { html, useMemo, useState } from "../lib/preact.js";
 
 const SHOWN_BYTES_MAX = 64 << 10;
 const PREVIEW_CHARS = 240;
-const ENVELOPE_MAGIC = "\xffSPRAWLE";
 
-const decodeBase64 = (text) => Uint8Array.from(atob(text), (char) => char.charCodeAt(0));
 const hex = (data) => Array.from(data, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
-const isEncrypted = ({ base64 }) => base64 && atob(base64.slice(0, 12)).startsWith(ENVELOPE_MAGIC);
 
 export function Preview({ message }) {
   if (message.tombstone) return html`<span class="tag">tombstone</span>`;

@@ -6,6 +6,7 @@ import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { formatSetting, readChanges } from "../lib/settings.js";
 import { Dialog, closeDialog, useConfirmation } from "./dialog.js";
 import { Failure, Notice } from "./feedback.js";
+import { exactText } from "./key.js";
 import { Facts } from "./page.js";
 
 /**
@@ -177,8 +178,9 @@ export function SettingsButton({ label, title = label, ...form }) {
  */
 export function SettingsList({ settings, config, extra = [] }) {
   const texts = textsOf(settings, config);
-  const items = settings.filter((one) => one.appliesTo?.(texts) ?? true).map(({ path, label, choices, zero }) => {
+  const items = settings.filter((one) => one.appliesTo?.(texts) ?? true).map(({ path, label, codec, choices, zero }) => {
     const text = texts[path] ?? "";
+    if (text && codec?.keepsSpaces && !codec.rows) return [label, exactText(text)];
     return [label, html`<span class="lines">${choices?.[text] ?? (text || zero || NONE)}</span>`];
   });
   return html`<${Facts} items=${[...items, ...extra]} />`;

@@ -25,7 +25,8 @@ export class Activity {
   constructor({ step_s, count, age_s, complete, partial_count, truncated, series }) {
     const lastTime = Date.now() / 1000 - age_s;
     this.times = Array.from({ length: count }, (_, index) => lastTime - (count - 1 - index) * step_s);
-    this.isComplete = complete;
+    /** Whether the latest sample has the parts of all nodes. */
+    this.isComplete = complete && partial_count < count;
     /** The time of the last sample that may lack a node's part, if there is one. */
     this.partialUntil = this.times[partial_count - 1];
     this.names = series.map(({ name }) => name);

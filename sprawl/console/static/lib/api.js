@@ -32,6 +32,7 @@ export function switchToken(token) {
 /**
  * Send a request and return the parsed response. A `body` that is not a string is sent as JSON.
  * A read waits for the caller's request quota, because a page with several reads would fail as a whole.
+ * If the node warns that the response is incomplete, its field `incomplete` has that warning.
  */
 export async function request(method, path, options = {}) {
   for (let attempt = 1; ; attempt++) {
@@ -71,7 +72,8 @@ async function send(method, path, options) {
   if (response.status === 204) return null;
   // A proxy may respond with an HTML page.
   const result = response.headers.get("Content-Type")?.includes("json") ? decode(text) : null;
-  if (response.ok && result) return result;
+  const incomplete = response.headers.get("Sprawl-Warning")?.split(", ").find((one) => one.includes(" incomplete: "));
+  if (response.ok && result) return incomplete ? { ...result, incomplete } : result;
   if (response.status === 401 && path !== "v1/whoami") {
     dispatchEvent(new Event("sprawl:unauthorized"));
   }
@@ -95,11 +97,13 @@ export async function find(path, signal) {
 export async function list(kind, { limit, page, ...filter }, signal) {
   const items = [];
   let next = page;
+  let incomplete;
   do {
     const query = { ...filter, limit: limit - items.length, page_token: next };
     const response = await get(`v1/${kind}`, query, signal);
     items.push(...response[kind]);
     next = response.next_page_token;
+    incomplete ??= response.incomplete;
   } while (next && items.length < limit);
-  return { items, next };
+  return { items, next, incomplete };
 }

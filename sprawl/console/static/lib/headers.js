@@ -1,10 +1,11 @@
 // @ts-check
 // Lists the headers of a message, and matches them against the text of a search.
-import { parseHeaders } from "./settings.js";
+import { parseBytes, parseHeaders, splitHeader } from "./notation.js";
 
 /**
  * @import { Header, Message } from "./types.js"
- * @typedef {[name: string, value?: string]} Condition Without a value, it matches any value.
+ * @import { Bytes } from "./notation.js"
+ * @typedef {[name: string, value?: Bytes]} Condition Without a value, it matches any value.
  * @typedef {{all: Condition[], any: Condition[]}} HeaderFilter
  */
 
@@ -25,24 +26,33 @@ export const headersOf = (message) => message.header_list ?? Object.entries(mess
 export function parseHeaderFilter(typed) {
   const text = typed.trim();
   if (!text || text.startsWith("{")) return { all: Object.entries(parseHeaders(text)), any: [] };
-  const [, name, value] = text.match(/^([^=]+?)\s*:\s+(.*)$/) ?? text.match(/^([^:=]+?)\s*=\s*(.*)$/) ?? [];
-  if (name) return { all: [[name, value]], any: [] };
   /** @type {Condition[]} */
-  const splits = [...text.matchAll(/[:=]/g)].map(({ index }) => [text.slice(0, index).trim(), text.slice(index + 1).trim()]);
-  return { all: [], any: [[text], ...splits] };
+  const readings = splitHeader(text).map(([name, value]) => [name, parseBytes(value)]);
+  const mayBeName = !/:\s|=/.test(text);
+  if (readings.length === 1 && !mayBeName) return { all: readings, any: [] };
+  return { all: [], any: [[text], ...readings] };
 }
 
 /**
- * Return the query parameters with which the node applies its part of a filter. It needs a value.
- * @type {(filter: HeaderFilter) => Record<string, string | undefined>}
+ * Return whether the node can apply a condition. It needs a value that is text.
+ * @type {(condition: Condition) => boolean}
  */
-export const headerQuery = ({ all }) => Object.fromEntries(all.map(([name, value]) => [`header.${name}`, value]));
+const isForNode = ([, value]) => Boolean(value) && typeof value !== "object";
+
+/**
+ * Return the query parameters with which the node applies its part of a filter.
+ * @type {(filter: HeaderFilter) => Record<string, Bytes | undefined>}
+ */
+export const headerQuery = ({ all }) => Object.fromEntries(all.filter(isForNode).map(([name, value]) => [`header.${name}`, value]));
 
 /**
  * Return whether the node can return messages that do not match.
  * @type {(filter: HeaderFilter) => boolean}
  */
-export const needsBrowser = ({ all, any }) => any.length > 0 || all.some(([, value]) => !value);
+export const needsBrowser = ({ all, any }) => any.length > 0 || !all.every(isForNode);
+
+/** @type {(a: Bytes, b: Bytes) => boolean} */
+const isEqual = (a, b) => (typeof a === "object" && typeof b === "object" ? a.base64 === b.base64 : a === b);
 
 /**
  * Apply the part of a filter that the node cannot. As there, a name matches in any case.
@@ -53,6 +63,6 @@ export const needsBrowser = ({ all, any }) => any.length > 0 || all.some(([, val
 export function matchesHeaders({ all, any }, message) {
   /** @type {(condition: Condition) => boolean} */
   const has = ([name, value]) => headersOf(message).some(([otherName, otherValue]) =>
-    otherName.toLowerCase() === name.toLowerCase() && (value === undefined || value === (otherValue ?? "")));
-  return all.every((one) => one[1] || has(one)) && (!any.length || any.some(has));
+    otherName.toLowerCase() === name.toLowerCase() && (value === undefined || isEqual(value, otherValue ?? "")));
+  return all.every((one) => isForNode(one) || has(one)) && (!any.length || any.some(has));
 }

@@ -22,8 +22,8 @@ import { loadSortedPage, sortRows } from "./sorting.js";
  */
 function loadWithActivity(load, pendingActivity, describe, query, size) {
   return loadSortedPage(async (range) => {
-    const [{ items, next }, activity] = await Promise.all([load(range), pendingActivity]);
-    return { items: items.map((row) => ({ ...row, ...describe(row, activity) })), next };
+    const [{ items, ...rest }, activity] = await Promise.all([load(range), pendingActivity]);
+    return { ...rest, items: items.map((row) => ({ ...row, ...describe(row, activity) })) };
   }, query, size);
 }
 

@@ -1,18 +1,23 @@
 // Reads pages of messages. Reading never leases or acknowledges them.
 import { get, request, topicPath } from "./api.js";
+import { base64Of, parseKey } from "./notation.js";
 
 export const PAGE_SIZE = 50;
 const REQUESTS_MAX = 50;
 const NEWEST_BYTES_MAX = 8 << 20;
 const KEY_ESCAPED_MAX = 4096;
+const ENVELOPE_MAGIC = "\xffSPRAWLE";
+
+export const isEncrypted = ({ base64 = "" }) => atob(base64.slice(0, 12)).startsWith(ENVELOPE_MAGIC);
 
 const urlSafe = (base64) => base64.replaceAll("+", "-").replaceAll("/", "_");
 
 /** Select a key as tables show it. Base64 also keeps a long key within the request line limit. */
-function keyFilter(key) {
-  if (/^base64:[A-Za-z0-9+/]+=*$/.test(key ?? "")) return { key_base64: urlSafe(key.slice("base64:".length)) };
-  if (encodeURIComponent(key).length <= KEY_ESCAPED_MAX) return { key };
-  return { key_base64: urlSafe(btoa(String.fromCharCode(...new TextEncoder().encode(key)))) };
+export function keyFilter(typed = "") {
+  const { key, key_base64 } = parseKey(typed);
+  if (typed && key === "") throw new Error("The key is empty");
+  if (!key_base64 && encodeURIComponent(key).length <= KEY_ESCAPED_MAX) return { key };
+  return { key_base64: urlSafe(key_base64 ?? base64Of(key)) };
 }
 
 /** Read one response. A cursor goes in a header, because it can exceed the request line limit. */
@@ -44,6 +49,20 @@ export function newestFirst(a, b) {
   return Date.parse(b.timestamp) - Date.parse(a.timestamp) || (b.offset > a.offset ? 1 : -1);
 }
 
+/**
+ * Order messages by time, but keep the order within each partition. A producer sets the timestamps, so a
+ * new message can have an old one.
+ */
+export function lastWrittenFirst(messages) {
+  const latestMs = new Map();
+  const rows = messages.toSorted((a, b) => (a.offset > b.offset ? 1 : -1)).map((message) => {
+    const ms = Math.max(Date.parse(message.timestamp), latestMs.get(message.partition) ?? -Infinity);
+    latestMs.set(message.partition, ms);
+    return { message, ms };
+  });
+  return rows.reverse().sort((a, b) => b.ms - a.ms).map(({ message }) => message);
+}
+
 /** Return the offset after the last message in a range, or null. No message may follow the range. */
 async function findEnd(readFrom, low, high) {
   let end = null;
@@ -61,10 +80,10 @@ async function findEnd(readFrom, low, high) {
   return end;
 }
 
-async function readEnd(topic, { partition, low_offset, high_offset, tiers }, size, signal) {
+async function readEnd(topic, { partition, low_offset, high_offset, last_stable_offset, tiers }, size, signal) {
   const load = (query) => read(topic, { ...query, partition }, signal);
   const readFrom = (offset) => fillPage(load, offset > low_offset ? `offset:${offset}` : "earliest", size);
-  const offset = BigInt(high_offset) - BigInt(size);
+  const offset = BigInt(last_stable_offset ?? high_offset) - BigInt(size);
   try {
     const page = await readFrom(offset);
     if (page.messages.length || !Object.values(tiers).some((tier) => tier?.messages > 0)) return page;
@@ -93,7 +112,7 @@ export async function readNewest(name, partition, signal) {
   const size = Math.min(PAGE_SIZE, Math.ceil(NEWEST_BYTES_MAX / rowBytes));
   const pages = await Promise.all(partitions.map((one) => readEnd(name, one, size, signal)));
   return {
-    messages: pages.flatMap((page) => page.messages).sort(newestFirst).slice(0, size),
+    messages: lastWrittenFirst(pages.flatMap((page) => page.messages)).slice(0, size),
     gaps: pages.flatMap((page) => page.gaps),
   };
 }

@@ -38,9 +38,13 @@ export function useRights() {
   const allowsAny = (patterns, operation) => admin || patterns.length > 0 || hasTopicAcl(operation);
   const readsTopics = allowsAny(caller.read, "read");
   const publishes = allowsAny(caller.publish, "write");
+  const hasDenial = (caller.acls ?? []).some((one) => one.permission === "deny");
+  const seesAll = admin || (monitor && [...caller.describe, ...caller.read].includes(">") && !caller.subscriptions.length && !hasDenial);
   const sections = new Map([["capacity", monitor], ["users", admin && caller.authentication], ["messages", readsTopics || publishes]]);
   return {
-    caller, admin, monitor, read, fetch, readsTopics, publishes,
+    caller, admin, monitor, read, fetch, readsTopics, publishes, seesAll,
+    /** What follows a noun in a claim that there is none. The node omits what the caller may not see. */
+    visibleOnly: seesAll ? "" : " that you may see",
     publish: allows(caller.publish, "write"),
     manage: allows(caller.manage, "all"),
     managesTopics: allowsAny(caller.manage, "all"),

@@ -1,7 +1,8 @@
 // @ts-check
 // Reads and writes schedules. A JSON value is handled as text, so that an edit never rounds its numbers.
-import { request } from "./api.js";
+import { list, request } from "./api.js";
 import { parse, stringify, syntaxError } from "./json.js";
+import { sourceOfField } from "./json-source.js";
 import { FieldError } from "./settings.js";
 import { formatDuration } from "./units.js";
 
@@ -25,15 +26,13 @@ import { formatDuration } from "./units.js";
  *
  * @typedef {object} ScheduleFields The fields that the form has besides those of the API.
  * @property {"cron" | "interval"} repeat
- * @property {"json" | "payload" | "base64"} format The API field that carries `value`.
+ * @property {"json" | "payload" | "base64"} [format] The API field that carries `value`, unless that is hidden.
  * @property {string} [value]
  * @property {string} [key]
  * @property {Record<string, string>} [headers]
  *
  * @typedef {ScheduleSummary & ScheduleFields} Schedule
  */
-
-const STRUCTURE = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]/g;
 
 /** @type {(name: string) => string} */
 export const schedulePath = (name) => `v1/schedules/${encodeURIComponent(name)}`;
@@ -42,23 +41,8 @@ export const schedulePath = (name) => `v1/schedules/${encodeURIComponent(name)}`
 export const describeRecurrence = ({ every_s, cron, timezone }) =>
   every_s ? `Every ${formatDuration(every_s)}` : `${cron} (${timezone})`;
 
-/**
- * Return the source text of one field of a JSON object.
- * @param {string} text
- * @param {string} name
- * @returns {string | undefined}
- */
-function sourceOfField(text, name) {
-  let [depth, previous, start] = [0, "", 0];
-  for (const { 0: token, index } of text.matchAll(STRUCTURE)) {
-    if (depth === 1 && start && (token === "," || token === "}")) return text.slice(start, index);
-    if (depth === 1 && token === ":" && previous === JSON.stringify(name)) start = index + 1;
-    if (token === "{" || token === "[") depth++;
-    if (token === "}" || token === "]") depth--;
-    previous = token;
-  }
-  return undefined;
-}
+/** @type {(schedule: ScheduleSummary) => Schedule["repeat"]} */
+const repeatOf = ({ every_s }) => (every_s ? "interval" : "cron");
 
 /**
  * @param {string} name
@@ -69,7 +53,20 @@ export async function loadSchedule(name, signal) {
   const decode = (/** @type {string} */ text) => ({ ...parse(text), json: sourceOfField(text, "json") });
   const schedule = await request("GET", schedulePath(name), { signal, decode });
   const format = ["json", "base64"].find((field) => schedule[field] !== undefined) ?? "payload";
-  return { ...schedule, format, value: schedule[format], repeat: schedule.every_s ? "interval" : "cron" };
+  return { ...schedule, format, value: schedule[format], repeat: repeatOf(schedule) };
+}
+
+/**
+ * Like `loadSchedule`, but without the message if the caller may only list the schedule.
+ * @param {string} name
+ * @param {AbortSignal} signal
+ * @param {(schedule: ScheduleSummary) => boolean} mayRead
+ * @returns {Promise<Schedule>}
+ */
+export async function loadVisibleSchedule(name, signal, mayRead) {
+  /** @type {{items: ScheduleSummary[]}} */
+  const { items: [listed] } = await list("schedules", { prefix: name, limit: 1, page: undefined }, signal);
+  return listed?.name === name && !mayRead(listed) ? { ...listed, repeat: repeatOf(listed) } : loadSchedule(name, signal);
 }
 
 /**

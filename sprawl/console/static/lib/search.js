@@ -2,16 +2,19 @@
 // Searches a topic in bounded runs. The node filters by key and header value, and the browser by text.
 import { get, topicPath } from "./api.js";
 import { headerQuery, headersOf, matchesHeaders, needsBrowser, parseHeaderFilter } from "./headers.js";
-import { newestFirst, read } from "./messages.js";
+import { isEncrypted, newestFirst, read } from "./messages.js";
+import { decodeBase64 } from "./notation.js";
 
 /**
  * @import { Gap, Message, RequestError, Topic } from "./types.js"
  *
  * @typedef {{from: string, partition?: string, key?: string, header?: string, text?: string}} Filter
- * @typedef {{partition: number, next: bigint, end: bigint, from?: string}} Range
- * The offsets that remain in a partition. `from` is a start time that is not an offset yet.
- * @typedef {"running" | "stopped" | "matches" | "limit" | "finished" | "failed"} State
- * A run ends with "matches" when it has found enough, and with "limit" when it has read enough.
+ * @typedef {{partition: number, next: bigint, end: bigint, from?: string, stalls: number}} Range
+ * The offsets that remain in a partition. `from` is a start time that is not an offset yet. `stalls`
+ * counts the reads that have reached the readable end before `end`, as at an open transaction.
+ * @typedef {"running" | "stopped" | "matches" | "limit" | "blocked" | "finished" | "failed"} State
+ * A run ends with "matches" when it has found enough, with "limit" when it has read enough, and with
+ * "blocked" when the remaining offsets cannot be read yet.
  */
 
 const MATCHES_PER_RUN = 50;
@@ -19,12 +22,10 @@ const DOWNLOADED_MESSAGES_MAX = 100_000;
 const DOWNLOADED_CHARS_MAX = 64 << 20;
 const RUN_MS_MAX = 30_000;
 const READ_LIMIT = 1000;
+// A message that is being replicated becomes readable by the second read.
+const STALLS_MAX = 2;
 // Where the cursor of one partition has its next offset; see docs/design/formats.md.
 const CURSOR_OFFSET_POSITION = 15;
-
-/** @type {(base64: string) => Uint8Array} */
-const decodeBase64 = (base64) =>
-  Uint8Array.from(atob(base64.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0));
 
 /**
  * Return the offset at which a read stopped. Only the cursor tells how far a filtered read came.
@@ -65,6 +66,10 @@ export class MessageSearch {
   /** @type {RequestError | null} */
   error = null;
   scannedCount = 0;
+  /** The number of values in which the text could not be searched for. */
+  encryptedCount = 0;
+  /** Whether some offsets have no message, such as those of transaction markers. */
+  hasHoles = false;
 
   /** @type {Range[] | null} */
   #ranges = null;
@@ -119,7 +124,8 @@ export class MessageSearch {
     const wanted = this.messages.length + MATCHES_PER_RUN;
     const deadline = performance.now() + RUN_MS_MAX;
     let [downloaded, chars] = [0, 0];
-    for (let range = ranges[0]; range; range = ranges[0]) {
+    for (const range of ranges) range.stalls = 0;
+    for (let range; (range = ranges.find(({ stalls }) => stalls < STALLS_MAX));) {
       if (this.messages.length >= wanted) return "matches";
       const hasReadEnough = downloaded >= DOWNLOADED_MESSAGES_MAX || chars >= DOWNLOADED_CHARS_MAX;
       if (hasReadEnough || performance.now() > deadline) return "limit";
@@ -134,11 +140,11 @@ export class MessageSearch {
         if (/** @type {RequestError} */ (error).status !== 410 || range.from === "earliest") throw error;
         range.from = "earliest";
       }
-      ranges.shift();
+      ranges.splice(ranges.indexOf(range), 1);
       if (range.next < range.end) ranges.push(range);
       onChange();
     }
-    return "finished";
+    return ranges.length ? "blocked" : "finished";
   }
 
   /**
@@ -149,6 +155,9 @@ export class MessageSearch {
     const { from, partition: only } = this.#filter;
     /** @type {Topic} */
     const topic = await get(topicPath(this.#topic), {}, signal);
+    if (topic.incomplete) throw new Error(topic.incomplete);
+    const offsetsCount = topic.partitions.reduce((total, one) => total + BigInt(one.high_offset) - BigInt(one.low_offset), 0n);
+    this.hasHoles = offsetsCount > topic.messages;
     return topic.partitions
       .filter(({ partition }) => !only || partition === Number(only))
       .map(({ partition, low_offset, high_offset }) => ({
@@ -156,6 +165,7 @@ export class MessageSearch {
         next: BigInt(low_offset),
         end: BigInt(high_offset),
         from: ["earliest", "newest"].includes(from) ? undefined : from,
+        stalls: 0,
       }))
       .filter(({ next, end }) => next < end);
   }
@@ -195,10 +205,11 @@ export class MessageSearch {
     const matches = page.messages.filter((message) =>
       message.offset < range.end && matchesHeaders(headers, message) && (!text || containsText(message, text)));
     const firstSurplus = matches[matchesMax];
-    let next = page.up_to_date ? range.end : min(range.end, nextOffsetOf(page.cursor));
-    if (firstSurplus) next = BigInt(firstSurplus.offset);
+    const next = firstSurplus ? BigInt(firstSurplus.offset) : min(range.end, nextOffsetOf(page.cursor));
+    if (page.up_to_date && !firstSurplus) range.stalls += 1;
     this.messages = [...this.messages, ...matches.slice(0, matchesMax)].sort((a, b) => newestFirst(b, a));
     this.gaps.push(...(page.gaps ?? []).filter((gap) => gap.from < next));
+    if (text) this.encryptedCount += page.messages.filter((one) => one.offset < next && isEncrypted(one)).length;
     this.scannedCount += Number(next - range.next);
     range.next = next;
     return page.messages;

@@ -1,5 +1,6 @@
 // @ts-check
 // Converts between the settings of the API and the text in a form.
+import { formatBytes, formatHeaders, parseHeaders, parseText } from "./notation.js";
 import * as units from "./units.js";
 
 /**
@@ -58,6 +59,8 @@ export const NAMES = {
 };
 
 /** @type {Codec} */
+export const TEXT_KEY = { parse: parseText, format: formatBytes, keepsSpaces: true };
+/** @type {Codec} */
 export const HEADERS = { parse: parseHeaders, format: formatHeaders, rows: 2 };
 
 /**
@@ -71,42 +74,6 @@ function parseListedDuration(text) {
     throw new Error(`Separate the durations in “${text}” with commas`);
   }
   return units.parseDuration(text);
-}
-
-/**
- * Parse lines of the form "name: value" or "name=value", or a JSON object.
- * @param {string} text
- * @returns {Record<string, string>}
- */
-export function parseHeaders(text) {
-  if (text.trim().startsWith("{")) {
-    try {
-      return JSON.parse(text);
-    } catch (error) {
-      const { message } = /** @type {Error} */ (error);
-      throw new Error(`The headers are not valid JSON: ${message}`, { cause: error });
-    }
-  }
-  const headers = new Map();
-  for (const line of text.split("\n").filter((one) => one.trim())) {
-    const [, name, value] = line.trim().match(/^([^:=]+?)\s*[:=]\s*(.*)$/) ?? [];
-    if (!name) throw new Error(`Header “${line}” must have the form name: value`);
-    if (headers.has(name)) throw new Error(`Header “${name}” is given twice`);
-    headers.set(name, value);
-  }
-  return Object.fromEntries(headers);
-}
-
-/**
- * Format headers as lines, or as JSON if lines could not represent them exactly.
- * @param {Record<string, string>} headers
- * @returns {string}
- */
-function formatHeaders(headers) {
-  const entries = Object.entries(headers);
-  const isPlain = entries.every(([name, value]) =>
-    /^[^\s:={]+$/.test(name) && /^.*$/.test(value) && value === value.trim());
-  return isPlain ? entries.map((entry) => entry.join(": ")).join("\n") : JSON.stringify(headers);
 }
 
 /**

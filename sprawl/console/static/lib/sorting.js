@@ -42,11 +42,12 @@ export function sortRows(rows, sort) {
  */
 export async function loadSortedPage(load, { sort, page }, size) {
   if (!sort) return load({ limit: size, page });
-  const { items, next } = await load({ limit: SORTED_ROWS_MAX });
+  const { items, next, incomplete } = await load({ limit: SORTED_ROWS_MAX });
   const end = Math.max(0, Number(page) || 0) + size;
   return {
     items: sortRows(items, sort).slice(end - size, end),
     next: end < items.length ? String(end) : null,
+    incomplete,
     isPartlySorted: Boolean(next),
   };
 }

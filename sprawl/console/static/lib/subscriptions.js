@@ -3,8 +3,9 @@ import { get, subscriptionPath } from "./api.js";
 import { count } from "./format.js";
 import { record } from "./samples.js";
 
-/** Format a count, and mark it if it may include messages that a header filter will skip. */
-export function filteredCount({ config, states }, value) {
+/** Format a count, and mark it if it lacks a partition, or may include messages that a header filter will skip. */
+export function filteredCount({ config, states, diagnosis }, value) {
+  if (diagnosis?.code === "partition_unavailable") return `≥ ${count(value)}`;
   if (!value || !Object.keys(config?.filter?.headers ?? {}).length) return count(value);
   const isExact = states.exact && value <= states.waiting + states.delayed + states.blocked + states.leased;
   return (isExact ? "" : "≤ ") + count(value);

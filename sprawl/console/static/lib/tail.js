@@ -1,6 +1,6 @@
 // Follows a topic with bounded long polls. Unlike a stream, they let the page set the pace, so a
 // fast topic costs the browser and the node no more than a slow one.
-import { newestFirst, read, readNewest } from "./messages.js";
+import { lastWrittenFirst, read, readNewest } from "./messages.js";
 import { useLayoutEffect, useMemo, useState } from "./preact.js";
 import { POLL_MS, pause } from "./resource.js";
 
@@ -53,9 +53,9 @@ class Tail {
   async #poll(signal) {
     const query = { ...this.filter, ...POLL, from: `cursor:${this.cursor}` };
     const page = await read(this.topic, query, signal);
-    const merged = [...this.messages, ...page.messages];
+    const merged = [...lastWrittenFirst(page.messages), ...this.messages];
     const unique = new Map(merged.map((one) => [`${one.partition}/${one.offset}`, one]));
-    this.messages = [...unique.values()].sort(newestFirst).slice(0, ROWS_MAX);
+    this.messages = [...unique.values()].slice(0, ROWS_MAX);
     this.cursor = page.cursor;
     this.#pollsBehind = page.up_to_date ? 0 : this.#pollsBehind + 1;
     if (this.#pollsBehind >= POLLS_BEHIND_MAX) this.#skip();

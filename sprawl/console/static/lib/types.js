@@ -13,7 +13,9 @@
  * @property {string} topic_id
  * @property {string} created
  * @property {Record<string, unknown>} config
- * @property {{partition: number, low_offset: Offset, high_offset: Offset}[]} partitions
+ * @property {{partition: number, low_offset: Offset, high_offset: Offset, last_stable_offset?: Offset}[]} partitions
+ * @property {number} messages
+ * @property {string} [incomplete] Why the offsets may be out of date.
  *
  * @typedef {object} Message
  * @property {number} partition
@@ -78,6 +80,7 @@
  * @property {string | null} progress_at
  * @property {Attempt[]} history
  * @property {JobResult | null} result
+ * @property {{progress?: string, result?: string}} sources JSON values as the worker has written them.
  * @property {boolean} final
  * @property {TimelinePage} [timeline]
  */
@@ -89,7 +92,12 @@
 
 /**
  * @template T
- * @typedef {{items: T[], next?: string | null}} Page
+ * @typedef {{items: T[], next?: string | null, incomplete?: string}} Page
+ */
+
+/**
+ * @template T
+ * @typedef {{items: T[], isComplete: boolean}} Findings The problems that a check has found, and whether it covered everything.
  */
 
 export {};

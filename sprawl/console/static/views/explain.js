@@ -8,16 +8,17 @@ import { get } from "../lib/api.js";
 import { count, sentence, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
-import { link, withQuery } from "../lib/router.js";
+import { useRights } from "../lib/rights.js";
+import { link, queryString, withQuery } from "../lib/router.js";
 
-const related = (id, label) => id && html` · <a href=${link("messages", id)}>${label}</a>`;
+const related = (id, label, subscription) => id && html` · <a href=${link("messages", id) + queryString({ subscription })}>${label}</a>`;
 const COLUMNS = [
   ["Subscription", ({ subscription: name }) => html`<a href=${link("subscriptions", name)}>${name}</a>`, "name"],
   ["State", stateBadge],
   ["Attempts", (one) => count(one.attempts), "number"],
   ["Reason", (one) => [
     sentence(one.reason),
-    related(one.blocked_by, "Blocking message"),
+    related(one.blocked_by, "Blocking message", one.subscription),
     related(one.dead_letter, "Dead letter"),
   ], "wrap"],
 ];
@@ -48,13 +49,14 @@ function Stored({ message }) {
 }
 
 export function Explanation({ resource }) {
+  const { visibleOnly } = useRights();
   return html`
     <${Loaded} resource=${resource}>
       ${({ subscriptions, subscriptions_count: total, ...message }) => html`
         <${Card} title="Delivery" note=${subscriptions.length < total && `${subscriptions.length} of ${total}`}>
           <div class="deliveries">
             <${Table} columns=${total > 1 ? [...COLUMNS, DETAILS] : COLUMNS} rows=${subscriptions}>
-              <${Empty} title="No subscription reads this topic" />
+              <${Empty} title="No subscription${visibleOnly} reads this topic" />
             <//>
           </div>
         <//>

@@ -1,4 +1,4 @@
-import { Empty } from "../components/feedback.js";
+import { EmptyList } from "../components/empty-list.js";
 import { Search } from "../components/form.js";
 import { GroupState } from "../components/group-state.js";
 import { Card, Header } from "../components/page.js";
@@ -27,7 +27,7 @@ export function Groups({ query }) {
     <${Header} title="Consumer groups"><${Search} label="Filter by prefix" value=${query.q} /><//>
     <${Card}>
       <${SortedTable} columns=${GROUP_COLUMNS} resource=${page} query=${query}>
-        <${Empty} title=${query.q ? "No matching groups" : "No consumer groups yet"}>
+        <${EmptyList} noun=${query.q ? "groups" : "consumer groups"} isFiltered=${Boolean(query.q)}>
           ${query.q
             ? `No name starts with “${query.q}”.`
             : "A group appears when a Kafka consumer joins it or a client commits an offset."}

@@ -1,7 +1,8 @@
 // @ts-check
 // The list of job batches, and the page of one job batch.
 import { DialogButton } from "../components/dialog.js";
-import { Badge, Empty, Loaded, Notice } from "../components/feedback.js";
+import { EmptyList } from "../components/empty-list.js";
+import { Badge, Loaded, Notice } from "../components/feedback.js";
 import { Search } from "../components/form.js";
 import { Card, Facts, Header, Stats } from "../components/page.js";
 import { Pager, Table } from "../components/table.js";
@@ -11,13 +12,14 @@ import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
 import { isAuthorized } from "../lib/rights.js";
 import { link, navigate, withQuery } from "../lib/router.js";
+import { FailedMembers } from "./job-batch-failures.js";
 
 /**
  * @import { Column } from "../lib/sorting.js"
  * @import { Page, Query, Resource } from "../lib/types.js"
  *
  * @typedef {Record<"total" | "pending" | "succeeded" | "dead" | "lost" | "purged" | "cancelled", number>} Counts
- * @typedef {{batch: string, index: number, state: string, job_id: string | null}} Failure
+ * @typedef {{batch: string, index: number, state: string, job_id: string | null}} FailedMember
  *
  * @typedef {object} Summary
  * @property {string} id
@@ -32,12 +34,12 @@ import { link, navigate, withQuery } from "../lib/router.js";
  * @property {string | null} final_job_id
  * @property {string | null} error
  *
- * @typedef {Summary & {reason: string, failures: Failure[], batches: Summary[]}} JobBatch
+ * @typedef {Summary & {reason: string, failures: FailedMember[], batches: Summary[]}} JobBatch
  */
 
 const PAGE_SIZE = 50;
 const LISTED_MAX = 100;
-const FILTERS = ["", "running", "held", "completed", "cancelled"];
+const FILTERS = ["", "running", "held", "publishing", "completed", "cancelled"];
 
 /** @type {Record<string, string>} */
 const TONES = { held: "bad", completed: "good", cancelling: "warn" };
@@ -71,14 +73,6 @@ const COLUMNS = [
   ["Failed", (batch) => count(batch.total_counts.dead + batch.total_counts.lost), "number"],
   ["Subscription", ({ subscription }) => html`<a href=${link("subscriptions", subscription)}>${subscription}</a>`, "clip"],
   ["Submitted", (batch) => ago(batch.created_at), "number muted"],
-];
-
-/** @type {Column<Failure>[]} */
-const FAILURE_COLUMNS = [
-  ["Job", (failure) => jobLink(failure.job_id)],
-  ["State", ({ state }) => html`<${Badge} tone="bad">${sentence(state)}<//>`],
-  ["Job batch", ({ batch }) => batchLink(batch), "clip"],
-  ["Index", ({ index }) => count(index), "number"],
 ];
 
 /**
@@ -116,7 +110,7 @@ export function JobBatches({ query }) {
       <${Loaded} resource=${resource}>
         ${(/** @type {Page<Summary>} */ { items, next }) => html`
           <${Table} columns=${COLUMNS} rows=${items}>
-            <${Empty} title=${isFiltered ? "No matching job batches" : "No job batches yet"}>
+            <${EmptyList} noun="job batches" isFiltered=${isFiltered}>
               ${!isFiltered && "A job batch publishes a final job once a set of jobs has finished."}
             <//>
           <//>
@@ -125,8 +119,8 @@ export function JobBatches({ query }) {
     <//>`;
 }
 
-/** @param {JobBatch} batch */
-function details(batch) {
+/** @param {{batch: JobBatch, reload: () => void}} props */
+function Details({ batch, reload }) {
   const { total, pending, succeeded, dead, lost, purged, cancelled } = batch.total_counts;
   const [outermost = ""] = batch.id.split("~");
   const listed = (/** @type {unknown[]} */ rows) => rows.length === LISTED_MAX && `The first ${LISTED_MAX}`;
@@ -139,6 +133,7 @@ function details(batch) {
       ["Lost", count(lost)],
       ["Cancelled", count(cancelled)],
     ]} />
+    ${batch.failures.length > 0 && html`<${FailedMembers} batch=${batch} reload=${reload} />`}
     <${Card} title="Details">
       <${Facts} items=${[
         ["Progress", progressBar(batch)],
@@ -151,10 +146,6 @@ function details(batch) {
         ...(batch.owner ? [["Owner", batch.owner]] : []),
       ]} />
     <//>
-    ${batch.failures.length > 0 && html`
-      <${Card} title="Failed members" note=${listed(batch.failures)}>
-        <${Table} columns=${FAILURE_COLUMNS} rows=${batch.failures} />
-      <//>`}
     ${batch.batches.length > 0 && html`
       <${Card} title="Nested job batches" note=${listed(batch.batches)}>
         <${Table} columns=${COLUMNS} rows=${batch.batches} />
@@ -164,16 +155,24 @@ function details(batch) {
 /** @param {{batch: JobBatch, reload: () => void}} props */
 function Actions({ batch: { id, state, ended_at: endedAt }, reload }) {
   const path = pathOf(id);
+  /** @param {Summary} cancelled */
+  function finishCancel(cancelled) {
+    reload();
+    if (cancelled.state !== "completed") return;
+    throw new Error(`Too late: the job batch has completed${cancelled.final_job_id ? ", and its final job is published" : ""}.`);
+  }
+  // The button that cancels is only hidden, so that an open dialog survives when the job batch ends.
   return html`
     ${state === "held" && html`
       <${DialogButton} label="Resume" title="Resume job batch" action=${() => post(`${path}:resume`).then(reload)}>
         <p>Dead and lost members will count as finished, so the final job runs without them.</p>
       <//>`}
-    ${!endedAt && state !== "cancelling" && html`
+    <span class=${endedAt || state === "cancelling" ? "unavailable" : ""}>
       <${DialogButton} danger label="Cancel job batch" dismissLabel="Keep job batch"
-        onDone=${reload} changes=${() => [{ method: "POST", path: `${path}:cancel` }]}>
-        <p>This stops the members that have not finished.</p>
-      <//>`}
+        onDone=${finishCancel} changes=${() => [{ method: "POST", path: `${path}:cancel` }]}>
+        <p>The members that have not finished will not start again. Those that are running may still finish.</p>
+      <//>
+    </span>
     ${endedAt && !id.includes("~") && html`
       <${DialogButton} danger label="Delete" title="Delete job batch" onDone=${() => navigate(link("batches"))}
         changes=${() => [{ method: "DELETE", path }]}>
@@ -191,5 +190,5 @@ export function JobBatchPage({ name }) {
       ${isAuthorized(batch, "change") && html`
         <${Actions} batch=${batch} reload=${reload} />`}
     <//>
-    <${Loaded} resource=${resource}>${details}<//>`;
+    <${Loaded} resource=${resource}>${() => html`<${Details} batch=${batch} reload=${reload} />`}<//>`;
 }

@@ -2,10 +2,11 @@
 // One job in one subscription: its state, progress, result or error, and attempts.
 import { Notice } from "../components/feedback.js";
 import { progressBar, progressText } from "../components/job-state.js";
+import { wholeKey } from "../components/key.js";
 import { Card, Facts } from "../components/page.js";
 import { Payload } from "../components/payload.js";
 import { ago, count, sentence } from "../lib/format.js";
-import { stringify } from "../lib/json.js";
+import { formatKey } from "../lib/notation.js";
 import { html } from "../lib/preact.js";
 import { useRights } from "../lib/rights.js";
 import { link, queryString } from "../lib/router.js";
@@ -19,11 +20,12 @@ const code = (text) => text !== null && html`<code>${text}</code>`;
 
 /** @param {{job: JobStatus}} props */
 function Summary({ job }) {
-  const { subscription, topic, key } = job;
+  const { subscription, topic } = job;
+  const key = job.key === null ? null : wholeKey(job);
   const mayRead = useRights().read(topic);
-  /** @type {(href: string, text: string | null) => unknown} */
+  /** @type {(href: string, text: unknown) => unknown} */
   const linkTo = (href, text) => text !== null && (mayRead ? html`<a href=${href}>${text}</a>` : text);
-  const jobsOfKey = link("subscriptions", subscription, "messages") + queryString({ key });
+  const jobsOfKey = link("subscriptions", subscription, "messages") + queryString({ key: formatKey(job) });
   const items = [
     ["Task", code(job.task ?? null)],
     ["State", sentence(job.reason)],
@@ -40,19 +42,19 @@ function Summary({ job }) {
 }
 
 /** @param {{job: JobStatus}} props */
-function Progress({ job: { progress, progress_at: reportedAt } }) {
-  const text = progressText(progress);
+function Progress({ job: { progress, progress_at: reportedAt, sources } }) {
+  const text = progressText(progress, sources.progress);
   return html`
     <${Card} title="Progress" note="reported ${ago(reportedAt)}">
       <div class="stack job-section">${progressBar(progress)}${text && html`<pre tabindex="0">${text}</pre>`}</div>
     <//>`;
 }
 
-/** @param {{id: string, result: JobResult}} props */
-function Result({ id, result }) {
-  if (result.encrypted !== undefined) return html`<p class="muted">The result is end-to-end encrypted.</p>`;
+/** @param {{id: string, result: JobResult, source?: string}} props */
+function Result({ id, result, source }) {
+  if (result.encrypted !== undefined) return html`<p class="muted">The result is end-to-end encrypted, and may be an error.</p>`;
   if (result.error) return html`<pre tabindex="0">${result.error.type}: ${result.error.message}</pre>`;
-  const value = result.base64 === undefined ? { payload: stringify(result.json) } : { base64: result.base64 };
+  const value = result.base64 === undefined ? { payload: source } : { base64: result.base64 };
   return html`<${Payload} message=${{ id: `${id}-result`, ...value }} />`;
 }
 
@@ -65,21 +67,21 @@ export function JobDetails({ job, reload }) {
   return html`
     ${batchNotice}
     ${job.stopping && html`
-      <${Notice} tone="warn">The job is cancelled, and its worker is being told to stop. It will not be retried.<//>`}
+      <${Notice} tone="warn">The job will not be retried, and its worker is asked to stop. The running attempt may still finish.<//>`}
     ${job.redacted && html`
       <${Notice}>Your token may not see the result, errors, workers and progress of this job.<//>`}
     <div class="columns job">
       <div class="stack">
         ${job.progress !== null && html`<${Progress} job=${job} />`}
         ${result && !(result.error && error) && html`
-          <${Card} title="Result"><div class="job-section"><${Result} key=${id} id=${id} result=${result} /></div><//>`}
+          <${Card} title="Result"><div class="job-section"><${Result} key=${id} id=${id} result=${result} source=${job.sources.result} /></div><//>`}
         ${error && html`<${Card} title="Last error"><div class="job-section"><pre tabindex="0">${error}</pre></div><//>`}
         <${Summary} job=${job} />
       </div>
       <${Card} title="Timeline">
         <${StepTimeline} key=${id} job=${job} reload=${reload} />
         ${subscription && !job.has_history && html`
-          <p class="job-section muted">To record each attempt, turn on History in the settings of ${subscription}.</p>`}
+          <p class="job-section muted">To record each attempt, turn on History in the settings of <a href=${link("subscriptions", subscription, "settings")}>${subscription}</a>.</p>`}
       <//>
     </div>`;
 }

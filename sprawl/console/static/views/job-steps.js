@@ -6,7 +6,7 @@ import { Timeline } from "../components/job-timeline.js";
 import { post } from "../lib/api.js";
 import { count, time } from "../lib/format.js";
 import { awaitedSignal, useChildren, useSteps } from "../lib/job-steps.js";
-import { parse, syntaxError } from "../lib/json.js";
+import { syntaxError } from "../lib/json.js";
 import { html } from "../lib/preact.js";
 import { link } from "../lib/router.js";
 
@@ -51,7 +51,9 @@ function SendSignal({ job: { id, subscription, publisher_id: key, final, state }
     const text = value.trim() || "null";
     const error = syntaxError(text);
     if (error) throw new Error(`The value is not JSON: ${error}`);
-    await post(`v1/messages/${id}:signal`, { name, value: { json: parse(text) }, id: signalId, subscription, idempotency_key: key });
+    // Send the text as typed. Parsing and encoding it would change its numbers.
+    const fields = JSON.stringify({ name, id: signalId, subscription, idempotency_key: key });
+    await post(`v1/messages/${id}:signal`, `{"value":{"json":${text}},${fields.slice(1)}`);
     reload();
   }
   // The button is only hidden, so that an open dialog survives when the job finishes.

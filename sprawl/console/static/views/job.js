@@ -3,8 +3,11 @@
 import { Empty, Loaded, Notice } from "../components/feedback.js";
 import { Field, submit } from "../components/form.js";
 import { stateBadge } from "../components/job-state.js";
+import { wholeKey } from "../components/key.js";
 import { Card, Header } from "../components/page.js";
-import { get } from "../lib/api.js";
+import { get, request } from "../lib/api.js";
+import { parse } from "../lib/json.js";
+import { sourceOfField } from "../lib/json-source.js";
 import { html, useEffect, useRef } from "../lib/preact.js";
 import { POLL_MS, pause, useResource } from "../lib/resource.js";
 import { isAuthorized } from "../lib/rights.js";
@@ -43,6 +46,12 @@ function JobSearch({ id, subscription, children }) {
     <//>`;
 }
 
+/** @type {(text: string) => JobStatus} */
+function decodeStatus(text) {
+  const result = sourceOfField(sourceOfField(text, "result") ?? "", "json");
+  return { ...parse(text), sources: { progress: sourceOfField(text, "progress"), result } };
+}
+
 /**
  * @param {string} path
  * @param {string | undefined} subscription
@@ -53,11 +62,16 @@ function useStatus(path, subscription) {
   /** @param {AbortSignal} signal */
   async function load(signal) {
     if (hasResult.current) await pause(RESULT_POLL_MS);
-    const job = await get(`${path}:status`, { subscription }, signal);
+    const job = await request("GET", `${path}:status`, { query: { subscription }, signal, decode: decodeStatus });
     hasResult.current = Boolean(job.result);
     return job;
   }
-  return useResource(load, [], POLL_MS);
+  const resource = useResource(load, [], POLL_MS);
+  function reload() {
+    hasResult.current = false;
+    resource.reload();
+  }
+  return { ...resource, reload };
 }
 
 /** @param {{id: string, subscription: string | undefined}} props */
@@ -73,6 +87,10 @@ function Job({ id, subscription }) {
   useEffect(() => {
     if (message) explained.reload();
   }, [job?.id, job?.state, job?.stopping]);
+  // The ID may have passed to a newer job, or a seek may have repeated this one.
+  useEffect(() => {
+    if (job) status.reload();
+  }, [message?.id, message?.subscriptions.map(({ state }) => state).join()]);
   function reload() {
     status.reload();
     explained.reload();
@@ -83,7 +101,7 @@ function Job({ id, subscription }) {
   return html`
     <${Header} title=${(job ?? message)?.publisher_id ?? id} badge=${job && stateBadge(job)}>
       ${message && html`
-        <${CancelJob} key=${message.id} id=${message.id} name=${message.publisher_id} facts=${job?.key && [["Key", job.key]]}
+        <${CancelJob} key=${message.id} id=${message.id} name=${message.publisher_id} facts=${job?.key && [["Key", wholeKey(job)]]}
           deliveries=${permitted} reload=${reload} />`}
     <//>
     <${JobSearch} id=${id} subscription=${subscription} />

@@ -39,7 +39,12 @@ export function CancelJob({ id, name: publisherId, facts, deliveries, reload }) 
     <span class=${names.length ? "" : "unavailable"}>
       <${DialogButton} danger label="Cancel job" title="Cancel job ${publisherId ?? id}" dismissLabel="Keep job"
         changes=${changes} onDone=${finish}>
-        <p>Message <code>${id}</code> will not start again. If it is running, its worker is told to stop. The topic keeps it.</p>
+        <p>Message <code>${id}</code> will not start again. The topic keeps it.</p>
+        ${deliveries.some(({ state }) => state === "leased") && html`
+          <p>
+            The running attempt stops only if its handler checks for cancellation. A Celery task, an SQS consumer or a
+            webhook request runs to the end; stop a Celery task with <code>revoke(terminate=True)</code>.
+          </p>`}
         <p>This also cancels any child jobs that it has started, at any depth.</p>
         ${facts && html`<${Facts} items=${facts} />`}
         <${Field} as="select" label="Subscription" name="subscription">

@@ -8,6 +8,7 @@ import { loadActivity } from "../lib/activity.js";
 import { count, duration } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
 
 /**
@@ -18,6 +19,8 @@ import { link } from "../lib/router.js";
  */
 
 const ROWS_MAX = 5;
+/** The node marks the three samples after a failover as partial only if the request covers it. */
+const SAMPLES_COUNT = 4;
 const BACKLOG_SERIES = [
   { label: "Due", color: "accent", kind: "area" },
   { label: "Backlog", color: "violet" },
@@ -25,7 +28,7 @@ const BACKLOG_SERIES = [
 ];
 const THROUGHPUT_SERIES = [
   { label: "Published", color: "accent", kind: "area" },
-  { label: "Delivered", color: "teal" },
+  { label: "Read", color: "teal" },
 ];
 
 /** @type {Column<Row>[]} */
@@ -82,14 +85,15 @@ function rankSubscriptions({ names, latest }) {
 /** List the subscriptions that need attention, among those that the caller may see. */
 export function BackloggedSubscriptions() {
   const resource = useResource(
-    (/** @type {AbortSignal} */ signal) => loadActivity({ scope: "subscriptions", count: 1 }, signal), [], POLL_MS);
+    (/** @type {AbortSignal} */ signal) => loadActivity({ scope: "subscriptions", count: SAMPLES_COUNT }, signal), [], POLL_MS);
+  const { visibleOnly } = useRights();
   const all = html`<a href="#/subscriptions?sort=-due">All subscriptions</a>`;
   return html`
-    <${Card} title="Busiest subscriptions" actions=${all}>
+    <${Card} title="Busiest subscriptions" note=${resource.data?.isComplete === false && "May be too low"} actions=${all}>
       <${Loaded} resource=${resource}>
         ${(/** @type {Activity} */ activity) => html`
           <${Table} columns=${COLUMNS} rows=${rankSubscriptions(activity)}>
-            <${Empty} title=${activity.isComplete ? "No due messages and no dead letters" : "None counted so far"} />
+            <${Empty} title=${activity.isComplete ? `No due messages and no dead letters${visibleOnly}` : "None counted so far"} />
           <//>`}
       <//>
     <//>`;

@@ -8,10 +8,11 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
+import { quotaFacts } from "./users.js";
 
 /**
  * @import { ScheduleSummary } from "../lib/schedules.js"
- * @import { Page, Resource } from "../lib/types.js"
+ * @import { Findings, Page, Resource } from "../lib/types.js"
  * @import { User } from "./user-settings.js"
  * @typedef {{node_id: string, last_backup?: string | null}} NodeSummary
  */
@@ -40,14 +41,19 @@ export function ScheduleWarnings({ failing = [] }) {
     <//>`;
 }
 
-/** @param {Resource<Page<ScheduleSummary>>} resource */
-function describeSchedules({ data }) {
+/**
+ * @param {Resource<Page<ScheduleSummary>>} resource
+ * @param {string} visibleOnly
+ */
+function describeSchedules({ data }, visibleOnly) {
   if (!data) return NONE;
-  if (!data.items.length) return "None";
+  if (!data.items.length) return `None${visibleOnly}`;
   const failing = data.items.filter((one) => one.error).length;
+  const paused = data.items.filter((one) => one.paused).length;
+  const otherwise = paused ? `${count(paused)} paused` : "Active";
   return html`
     <a href=${link("schedules")}>${data.next && "First "}${plural(data.items.length, "schedule")}</a>${" "}
-    <${Badge} tone=${failing ? "bad" : "good"}>${failing ? `${count(failing)} failing` : "Active"}<//>`;
+    <${Badge} tone=${failing ? "bad" : paused ? "warn" : "good"}>${failing ? `${count(failing)} failing` : otherwise}<//>`;
 }
 
 /**
@@ -60,6 +66,19 @@ function quotasOf(users) {
     { name, kind: "storage", percent: (100 * Number(usage.stored_bytes)) / Number(quotas.stored_bytes) },
   ] : [])).filter(({ percent }) => Number.isFinite(percent)).toSorted((a, b) => b.percent - a.percent);
 }
+
+/**
+ * Return the kinds of quota that the caller has used up.
+ * @returns {{data: Findings<string>}}
+ */
+export function useExhaustedQuotas() {
+  const items = quotasOf([useRights().caller]).filter(({ percent }) => percent >= 100).map(({ kind }) => kind);
+  return { data: { items, isComplete: true } };
+}
+
+/** @param {{exhausted: string[]}} props */
+export const QuotaWarnings = ({ exhausted }) => exhausted.map((kind) => html`
+  <${Notice} tone="warn">You have used up your quota of ${kind}. Requests that need more are rejected until you free some, or an admin raises it.<//>`);
 
 function Quotas() {
   /** @type {Resource<Page<User>>} */
@@ -87,13 +106,14 @@ function describeBackup(node) {
 
 /** @param {{node?: NodeSummary, schedules: Resource<Page<ScheduleSummary>>}} props */
 export function Operations({ node, schedules }) {
-  const { caller } = useRights();
-  const noQuotas = caller.authentication ? "Visible to admins" : "None, because authentication is off";
+  const { caller, visibleOnly } = useRights();
+  const own = /** @type {[string, string][]} */ (quotaFacts(caller)).map((fact) => fact.join(": ")).join(" · ");
+  const quotas = caller.admin ? ["Quotas", html`<${Quotas} />`] : ["Your quotas", own];
   return html`
     <${Card} title="Schedules, quotas and backups">
       <${Facts} items=${[
-        ["Schedules", describeSchedules(schedules)],
-        ["Quotas", caller.admin && caller.authentication ? html`<${Quotas} />` : noQuotas],
+        ["Schedules", describeSchedules(schedules, visibleOnly)],
+        caller.authentication ? quotas : ["Quotas", "None, because authentication is off"],
         ["Last backup", describeBackup(node)],
       ]} />
     <//>`;

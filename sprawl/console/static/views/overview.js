@@ -10,11 +10,13 @@ import { useRoute } from "../lib/router.js";
 import { BacklogChart, BackloggedSubscriptions, ThroughputChart, backlogStats, useClusterActivity } from "./overview-backlog.js";
 import { Anomalies, Forecast } from "./overview-forecast.js";
 import { HealthBadge } from "./overview-health.js";
+import { JobBatchWarnings, useStuckJobBatches } from "./overview-job-batches.js";
 import { LeaderMoves } from "./overview-moves.js";
 import { Nodes, Storage } from "./overview-nodes.js";
-import { Operations, ScheduleWarnings, useSchedules } from "./overview-operations.js";
+import { Operations, QuotaWarnings, ScheduleWarnings, useExhaustedQuotas, useSchedules } from "./overview-operations.js";
 import { UpgradeNotice } from "./overview-upgrade.js";
 import { MirrorWarnings, useStalledMirrors } from "./topic-mirror.js";
+import { quotaFacts } from "./users.js";
 
 const total = (cluster, field) => sum(cluster.members, (member) => member.load?.[field]);
 
@@ -40,7 +42,7 @@ function Dashboard({ cluster, schedules }) {
     <${Stats} items=${[
       ...backlogStats(activity.data),
       ["Published", count(total(cluster, "appended_per_s")), "msg/s"],
-      ["Delivered", count(total(cluster, "delivered_per_s")), "msg/s"],
+      ["Read", count(total(cluster, "delivered_per_s")), "msg/s"],
       ["Topics", count(node.data?.topics)],
       ["Nodes up", alive.length, `of ${cluster.members.length}`],
     ]} />
@@ -50,7 +52,7 @@ function Dashboard({ cluster, schedules }) {
     </div>
     <div class="columns">
       <${ThroughputChart} activity=${activity}
-        note="messages per second, ${bytes(total(cluster, "appended_bytes_per_s"))}/s published" />
+        note="msg/s, ${bytes(total(cluster, "appended_bytes_per_s"))}/s published. Reads include searches" />
       <${Operations} node=${node.data} schedules=${schedules} />
     </div>
     <${Nodes} cluster=${cluster} nodeId=${nodeId} withLoad />
@@ -79,6 +81,7 @@ function Access({ cluster }) {
         ["Expires", expiry(caller.expires)],
       ]} />
     <//>
+    <${Card} title="Your quotas" note="rates and connections count per node"><${Facts} items=${quotaFacts(caller)} /><//>
     <${Nodes} cluster=${cluster} />`;
 }
 
@@ -89,17 +92,24 @@ export function Overview() {
   const groups = useWarnings("v1/group-diagnoses");
   const mirrors = useStalledMirrors();
   const schedules = useSchedules();
-  const failing = { ...schedules, data: schedules.data?.items.filter((one) => one.error) };
-  const badge = html`<${HealthBadge} warnings=${[subscriptions, groups, mirrors, failing]} />`;
+  const failing = {
+    ...schedules,
+    data: schedules.data && { items: schedules.data.items.filter((one) => one.error), isComplete: !schedules.data.next },
+  };
+  const batches = useStuckJobBatches();
+  const quotas = useExhaustedQuotas();
+  const badge = html`<${HealthBadge} warnings=${[subscriptions, groups, mirrors, failing, batches, quotas]} />`;
   return html`
     <${Header} title="Overview" badge=${badge}>
       ${cluster.data && html`<span class="muted">Version ${cluster.data.version}</span>`}
     <//>
     <${UpgradeNotice} cluster=${cluster.data} />
-    <${ConsumerWarnings} warnings=${subscriptions.data} />
-    <${ConsumerWarnings} warnings=${groups.data} />
-    <${MirrorWarnings} stalled=${mirrors.data} />
-    <${ScheduleWarnings} failing=${failing.data} />
+    <${ConsumerWarnings} warnings=${subscriptions.data?.items} />
+    <${ConsumerWarnings} warnings=${groups.data?.items} />
+    <${MirrorWarnings} stalled=${mirrors.data?.items} />
+    <${ScheduleWarnings} failing=${failing.data?.items} />
+    <${JobBatchWarnings} stuck=${batches.data?.items} />
+    <${QuotaWarnings} exhausted=${quotas.data.items} />
     <${Loaded} resource=${cluster}>
       ${(data) => html`<${monitor ? Dashboard : Access} cluster=${data} schedules=${schedules} />`}
     <//>`;

@@ -5,7 +5,7 @@ import { find } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 import { link, navigate } from "../lib/router.js";
 import { loadSchedule, putSchedule, schedulePath } from "../lib/schedules.js";
-import { DURATION, FieldError, HEADERS, TEXT, applyChanges, takeName } from "../lib/settings.js";
+import { DURATION, FieldError, HEADERS, TEXT, TEXT_KEY, applyChanges, takeName } from "../lib/settings.js";
 import { parseDuration } from "../lib/units.js";
 
 /**
@@ -33,7 +33,7 @@ export const SCHEDULE_SETTINGS = [
   { path: "/cron", label: "Cron expression", isRequired: true, placeholder: "0 9 * * MON-FRI", hint: "Minute, hour, day, month, weekday", appliesTo: usesCron },
   { path: "/timezone", label: "Time zone", fallback: "UTC", hint: "Such as Europe/Berlin", appliesTo: usesCron },
   { path: "/format", label: "Format", choices: { payload: "Text", json: "JSON", base64: "Base64" }, fallback: "payload" },
-  { path: "/key", label: "Key", codec: { ...TEXT, keepsSpaces: true }, placeholder: "None" },
+  { path: "/key", label: "Key", codec: TEXT_KEY, placeholder: "None" },
   { path: "/value", label: "Value", codec: { ...TEXT, keepsSpaces: true, rows: 4 } },
   { path: "/headers", label: "Headers", codec: HEADERS, fallback: {}, placeholder: "region: eu", hint: "One per line", isAdvanced: true },
   {

@@ -1,7 +1,8 @@
 // @ts-check
 // The list of schedules, and the page of one schedule.
 import { DialogButton } from "../components/dialog.js";
-import { Badge, Empty, Failure, Loaded, Notice } from "../components/feedback.js";
+import { EmptyList } from "../components/empty-list.js";
+import { Badge, Failure, Loaded, Notice } from "../components/feedback.js";
 import { Search } from "../components/form.js";
 import { Card, Header, Stats } from "../components/page.js";
 import { SettingsList } from "../components/settings-form.js";
@@ -12,7 +13,7 @@ import { html, useState } from "../lib/preact.js";
 import { POLL_MS, useAction, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link, navigate } from "../lib/router.js";
-import { describeRecurrence, loadSchedule, schedulePath } from "../lib/schedules.js";
+import { describeRecurrence, loadSchedule, loadVisibleSchedule, schedulePath } from "../lib/schedules.js";
 import { loadSortedPage } from "../lib/sorting.js";
 import { CreateSchedule, EditSchedule, SCHEDULE_SETTINGS } from "./schedule-settings.js";
 
@@ -21,6 +22,8 @@ import { CreateSchedule, EditSchedule, SCHEDULE_SETTINGS } from "./schedule-sett
  * @import { Column } from "../lib/sorting.js"
  * @import { Query, Resource } from "../lib/types.js"
  */
+
+const MESSAGE_PATHS = ["/format", "/key", "/value", "/headers"];
 
 /** @type {(schedule: ScheduleSummary) => string} */
 function timeUntilNext({ next_at }) {
@@ -61,7 +64,7 @@ export function Schedules({ query }) {
     <//>
     <${Card}>
       <${SortedTable} columns=${columns} resource=${resource} query=${query}>
-        <${Empty} title=${query.q ? "No matching schedules" : "No schedules yet"}>
+        <${EmptyList} noun="schedules" isFiltered=${Boolean(query.q)}>
           ${query.q ? `No name starts with “${query.q}”.` : "A schedule publishes a message at recurring times."}
         <//>
       <//>
@@ -71,6 +74,8 @@ export function Schedules({ query }) {
 /** @param {Schedule} schedule */
 function details(schedule) {
   const owner = schedule.owner ? [["Owner", schedule.owner]] : [];
+  const settings = SCHEDULE_SETTINGS.filter(({ path }) => schedule.format || !MESSAGE_PATHS.includes(path));
+  const message = schedule.format ? [] : [["Message", "Needs the right to read the topic"]];
   return html`
     ${schedule.error && html`<${Notice} tone="bad">The next message cannot be published: ${schedule.error}<//>`}
     <${Stats} items=${[
@@ -79,17 +84,20 @@ function details(schedule) {
       ["Published", count(schedule.published), schedule.skipped > 0 && `${count(schedule.skipped)} skipped`],
     ]} />
     <${Card} title="Settings" actions=${html`<a class="button" href=${link("topics", schedule.topic)}>Open topic</a>`}>
-      <${SettingsList} settings=${SCHEDULE_SETTINGS} config=${schedule}
-        extra=${[["Next message, local time", schedule.next_at && time(schedule.next_at).slice(0, 19)], ...owner]} />
+      <${SettingsList} settings=${settings} config=${schedule}
+        extra=${[["Next message, local time", schedule.next_at && time(schedule.next_at).slice(0, 19)], ...owner, ...message]} />
     <//>`;
 }
 
 /** @param {{name: string}} props */
 export function SchedulePage({ name }) {
+  const { admin, caller, monitor, publish, publishes, read } = useRights();
+  const mayRead = (/** @type {ScheduleSummary} */ { topic, owner }) => read(topic) || (owner === caller.name && publishes);
+  const load = (/** @type {AbortSignal} */ signal) =>
+    (monitor && !admin ? loadVisibleSchedule(name, signal, mayRead) : loadSchedule(name, signal));
   /** @type {Resource<Schedule>} */
-  const resource = useResource((/** @type {AbortSignal} */ signal) => loadSchedule(name, signal), [name], POLL_MS);
+  const resource = useResource(load, [name], POLL_MS);
   const { data: schedule, reload } = resource;
-  const { admin, caller, publish } = useRights();
   const toggle = useAction(() => post(`${schedulePath(name)}:${schedule?.paused ? "resume" : "pause"}`).then(reload), [schedule?.paused]);
   const [runId, setRunId] = useState("");
   /** @type {(values: object, key: string) => Promise<void>} */

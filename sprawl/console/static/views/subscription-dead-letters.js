@@ -10,7 +10,7 @@ import { NONE, ago, plural, sentence } from "../lib/format.js";
 import { fillPage, splitReason } from "../lib/messages.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, VERSION_CHECK_MS, newIdempotencyKey, useAction, useResource } from "../lib/resource.js";
-import { link, queryString } from "../lib/router.js";
+import { link, queryString, withQuery } from "../lib/router.js";
 
 const CAUSES = { "": "Any", max_attempts: "Out of attempts", terminated: "Rejected by a consumer" };
 const TONES = { done: "good", failed: "bad", cancelled: "warn" };
@@ -35,6 +35,18 @@ function Job({ job, onCancel }) {
     <${Failure} error=${cancel.error} />`;
 }
 
+/** A purge, a redrive or retention can remove the position of a page. The list then starts again. */
+async function loadLetters(path, query, signal) {
+  const load = (from) => fillPage((page) => get(`${path}/dead-letters`, { ...page, task: query.task }, signal), from);
+  try {
+    return await load(query.page || "earliest");
+  } catch (error) {
+    if (error.status !== 410 && error.problem?.code !== "invalid_cursor") throw error;
+    if (query.page) location.replace(withQuery({ ...query, page: "" }));
+    return load("earliest");
+  }
+}
+
 export function DeadLetters({ subscription, rights, query }) {
   const { name } = subscription;
   const path = subscriptionPath(name);
@@ -44,7 +56,7 @@ export function DeadLetters({ subscription, rights, query }) {
   const taskColumn = ["Task", (letter) => (taskOf(letter) ? taskLink(taskOf(letter), query) : NONE), "clip"];
   const job = useResource((signal) => find(`${path}:redrive`, signal), [], POLL_MS);
   const letters = useResource(
-    (signal) => fillPage((page) => get(`${path}/dead-letters`, { ...page, task }, signal), query.page || "earliest"),
+    (signal) => loadLetters(path, query, signal),
     [query.page, task],
     VERSION_CHECK_MS,
     [subscription.dead_letter_depth, subscription.dead_letters, job.data?.id, job.data?.state],
@@ -88,7 +100,7 @@ export function DeadLetters({ subscription, rights, query }) {
       <${Loaded} resource=${letters}>
         ${({ messages, next }) => html`
           <${MessageTable} messages=${messages} columns=${messages.some(taskOf) ? [taskColumn, ...COLUMNS] : COLUMNS} actions=${letterActions}>
-            <${Empty} title=${next || query.page ? "No dead letters on this page" : "No dead letters"}>
+            <${Empty} title=${next || query.page ? "No dead letters on this page" : task ? "No dead letters of this task" : "No dead letters"}>
               Messages appear here when a consumer rejects them or they run out of attempts.
             <//>
           <//>

@@ -1,10 +1,12 @@
 // @ts-check
 // The keys of a subscription that are paused or have their own limits.
 import { Badge, Empty, Failure, Loaded } from "../components/feedback.js";
+import { wholeKey } from "../components/key.js";
 import { Card } from "../components/page.js";
 import { SettingsButton } from "../components/settings-form.js";
 import { Pager, Table } from "../components/table.js";
 import { get, request, subscriptionPath } from "../lib/api.js";
+import { formatKey, parseKey } from "../lib/notation.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useAction, useResource } from "../lib/resource.js";
 import { BOOLEAN, COUNT, RATE, TEXT, applyChanges } from "../lib/settings.js";
@@ -36,7 +38,14 @@ const limitOf = (codec) => ({
 const [IN_FLIGHT_LIMIT, RATE_LIMIT] = [limitOf(COUNT), limitOf(RATE)];
 
 /** @type {Setting} */
-const KEY = { path: "/key", label: "Key", codec: { ...TEXT, keepsSpaces: true }, isRequired: true, isWide: true };
+const KEY = {
+  path: "/key",
+  label: "Key",
+  codec: { ...TEXT, parse: parseKey, keepsSpaces: true },
+  hint: "If the key has an override, this one replaces it",
+  isRequired: true,
+  isWide: true,
+};
 /** @type {Setting[]} */
 const SETTINGS = [
   { path: "/max_in_flight", label: "In-flight limit", codec: IN_FLIGHT_LIMIT, placeholder: "Default", hint: "0 is unlimited" },
@@ -77,22 +86,25 @@ export function SubscriptionKeys({ subscription: { name }, rights, query }) {
   /** @type {Resource<{keys: Override[], next_page_token: string | null}>} */
   const resource = useResource(load, [name, query.page], POLL_MS);
   const { data, reload } = resource;
-  const labelOf = (/** @type {Override} */ one) => one.key ?? `base64:${one.key_base64}`;
   /** @type {[string, (one: Override) => unknown, string?][]} */
   const columns = [
-    ["Key", labelOf, "name mono"],
+    ["Key", wholeKey, "name key mono"],
     ["Delivery", ({ paused }) => html`<${Badge} tone=${paused ? "warn" : "good"}>${paused ? "Paused" : "Active"}<//>`],
     ["In-flight limit", (one) => formatLimit(IN_FLIGHT_LIMIT, one.max_in_flight), "number"],
     ["Rate limit", (one) => formatLimit(RATE_LIMIT, one.max_rate), "number"],
   ];
   if (rights.manage) columns.push(["", (override) => html`<${Actions} ...${{ name, override, reload }} />`, "number"]);
-  const add = (/** @type {Changes} */ changes) => patch(name, bodyOf(changes)).then(reload);
+  /** @param {Changes} changes */
+  function add(changes) {
+    const { key, ...fields } = bodyOf(changes);
+    return patch(name, { ...NO_OVERRIDE, ...fields, .../** @type {JsonObject} */ (key) }).then(reload);
+  }
   const actions = rights.manage && html`<${SettingsButton} label="Add override" settings=${[KEY, ...SETTINGS]} save=${add} />`;
   return html`
     <${Card} title="Overrides" actions=${actions}>
       <${Loaded} resource=${resource}>
         ${() => html`
-          <${Table} columns=${columns} rows=${data?.keys} rowProps=${(/** @type {Override} */ one) => ({ key: labelOf(one) })}>
+          <${Table} columns=${columns} rows=${data?.keys} rowProps=${(/** @type {Override} */ one) => ({ key: formatKey(one) })}>
             <${Empty} title="No key is paused or has its own limits" />
           <//>
           <${Pager} query=${query} next=${data?.next_page_token} />`}

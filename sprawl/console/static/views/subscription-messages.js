@@ -5,11 +5,13 @@ import { Empty, Failure, Loaded, Notice } from "../components/feedback.js";
 import { submit } from "../components/form.js";
 import { TaskFilter, taskLink } from "../components/task-filter.js";
 import { progressBar, stateBadge, stateLabel } from "../components/job-state.js";
+import { keyCell, wholeKey } from "../components/key.js";
 import { Card } from "../components/page.js";
 import { Preview } from "../components/payload.js";
 import { Pager, Table } from "../components/table.js";
 import { get, post, subscriptionPath } from "../lib/api.js";
 import { NONE, ago, bytes, count, duration, plural, sentence, time } from "../lib/format.js";
+import { keyFilter } from "../lib/messages.js";
 import { html, useLayoutEffect, useRef } from "../lib/preact.js";
 import { useAction, useResource } from "../lib/resource.js";
 import { link, navigate, queryString, withQuery } from "../lib/router.js";
@@ -23,6 +25,7 @@ import { CancelJob } from "./message-cancel.js";
  * @property {string} id
  * @property {string} [job_id] Differs from `id` for a redriven copy.
  * @property {string | null} key
+ * @property {string} [key_base64]
  * @property {string} state
  * @property {string} reason
  * @property {number} attempts
@@ -114,7 +117,7 @@ async function loadJobs(name, { state, key, task, page }, signal) {
   /** @type {JobPage} */
   const found = { messages: [], next_page_token: page ?? null, complete: true };
   for (let index = 0; index < REQUESTS_PER_PAGE_MAX && found.messages.length < PAGE_SIZE; index++) {
-    const query = { state, key, task, limit: PAGE_SIZE - found.messages.length, page_token: found.next_page_token };
+    const query = { state, ...keyFilter(key), task, limit: PAGE_SIZE - found.messages.length, page_token: found.next_page_token };
     /** @type {JobPage} */
     const response = await get(`${subscriptionPath(name)}/messages`, query, signal);
     found.messages.push(...response.messages);
@@ -139,7 +142,7 @@ export function SubscriptionMessages({ subscription: { name, config, states }, r
     ["Message", ({ id, job_id: jobId, publisher_id: publisherId, task }) => html`
       ${messageLink(name, jobId ?? id)}${publisherId && html`<div class="publisher-id" title=${publisherId}>${publisherId}</div>`}
       ${task && html`<div class="task-name">${taskLink(task, query)}</div>`}`],
-    ["Key", ({ key }) => key ?? NONE, "clip"],
+    ["Key", keyCell, "key"],
     ["State", (job) => html`
       ${stateBadge(job)}${progressBar(job.progress)}
       ${job.state === "delayed" && html`<div class="muted">${timeUntil(job.until)}</div>`}`],
@@ -149,7 +152,7 @@ export function SubscriptionMessages({ subscription: { name, config, states }, r
     ["", (job) => rights.changeMessages && html`
       <div class="row-actions">
         ${job.state === "delayed" && html`<button disabled=${promote.busy} onClick=${() => promote.run(job.id)}>Promote</button>`}
-        <${CancelJob} id=${job.id} facts=${[["Key", job.key], ["Payload", payloadOf(job)]]}
+        <${CancelJob} id=${job.id} facts=${[["Key", wholeKey(job)], ["Payload", payloadOf(job)]]}
           deliveries=${[{ subscription: name, state: job.state, stopping: job.stopping }]} reload=${resource.reload} />
       </div>`],
   ];

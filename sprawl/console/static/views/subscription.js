@@ -82,7 +82,12 @@ function Summary({ subscription: one }) {
 /** Return the [URL, label] of the tab that shows the cause of a diagnosis, if there is one. */
 function relatedTab({ name, diagnosis, states, dead_letter_depth }, rights) {
   const tab = (path, label) => [`${link("subscriptions", name)}/${path}`, label];
+  if (["topic_deleted", "open_transaction"].includes(diagnosis?.code)) {
+    return [link("topics", diagnosis.detail.match(/topic ([^ ]+)/i)[1]), "Open the topic"];
+  }
   if (!rights.consume) return null;
+  if (diagnosis?.action.includes("subscription key ls")) return tab("keys", "Show keys");
+  if (diagnosis?.code === "unknown_task") return tab("messages", "Show messages");
   if (["handler_stuck", "long_running", "leases_expiring"].includes(diagnosis?.code)) return tab("workers", "Show workers");
   if (!["retry_blocks_key", "deliveries_failing"].includes(diagnosis?.code)) return null;
   if (states.delayed > 0) return tab("messages?state=delayed", "Show delayed messages");

@@ -1,5 +1,5 @@
 import { Sparkline } from "../components/chart.js";
-import { Empty } from "../components/feedback.js";
+import { EmptyList } from "../components/empty-list.js";
 import { Search } from "../components/form.js";
 import { Card, Header } from "../components/page.js";
 import { SortedTable } from "../components/sorted-table.js";
@@ -37,7 +37,7 @@ export function Subscriptions({ query }) {
     <//>
     <${Card}>
       <${SortedTable} columns=${SUBSCRIPTION_COLUMNS} resource=${page} query=${query}>
-        <${Empty} title=${query.q ? "No matching subscriptions" : "No subscriptions yet"}>
+        <${EmptyList} noun="subscriptions" isFiltered=${Boolean(query.q)}>
           ${query.q
             ? `No name starts with “${query.q}”.`
             : "A subscription distributes messages among workers and retries failures."}

@@ -8,6 +8,7 @@ import { get } from "../lib/api.js";
 import { NONE, ago, count, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
+import { useRights } from "../lib/rights.js";
 import { link, navigate, queryString, withQuery } from "../lib/router.js";
 import { messageLink } from "./subscription-messages.js";
 
@@ -74,6 +75,7 @@ function Task({ found, query }) {
 /** @param {{query: Query}} props */
 export function TaskFailures({ query }) {
   const { period_s: period = DEFAULT_PERIOD_S, subscription, task } = query;
+  const { admin } = useRights();
   const resource = useResource(
     (/** @type {AbortSignal} */ signal) => get("v1/task-failures", { period_s: period, subscription, task }, signal),
     [query],
@@ -96,7 +98,9 @@ export function TaskFailures({ query }) {
           ${omitted > 0 && html`<p class="muted">Not shown: ${plural(omitted, "further task")}</p>`}
           ${!tasks.length && html`
             <${Card}>
-              <${Empty} title="No recorded failures in this period">Tasks appear here when an attempt fails or its lease expires.<//>
+              <${Empty} title="No recorded failures in this period">
+                ${admin ? "Tasks appear here when an attempt fails or its lease expires." : "Only subscriptions that you may consume are covered."}
+              <//>
             <//>`}
         </div>`}
     <//>`;

@@ -20,7 +20,7 @@ const GROUPS_CHECKED_MAX = 1000;
 
 /** @param {{topic: Topic, query: Query}} props */
 export function Consumers({ topic: { name }, query }) {
-  const { read } = useRights();
+  const { read, visibleOnly } = useRights();
   const subscriptions = useResource(
     (/** @type {AbortSignal} */ signal) => loadSubscriptions({ ...query, topic: name }, signal), [query], 4000);
   const groups = useResource(
@@ -29,14 +29,14 @@ export function Consumers({ topic: { name }, query }) {
   return html`
     <${Card} title="Subscriptions" actions=${read(name) && html`<${CreateSubscription} topic=${name} />`}>
       <${SortedTable} columns=${SUBSCRIPTION_COLUMNS} resource=${subscriptions} query=${query}>
-        <${Empty} title="No subscription reads this topic" />
+        <${Empty} title="No subscription${visibleOnly} reads this topic" />
       <//>
     <//>
     <${Card} title="Consumer groups" note=${groupsNote}>
       <${Loaded} resource=${groups}>
         ${(/** @type {Page<{topics: string[]}>} */ { items }) => html`
           <${Table} columns=${GROUP_COLUMNS} rows=${items.filter(({ topics }) => topics.includes(name))}>
-            <${Empty} title="No consumer group reads this topic" />
+            <${Empty} title="No consumer group${visibleOnly} reads this topic" />
           <//>`}
       <//>
     <//>`;

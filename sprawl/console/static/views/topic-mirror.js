@@ -11,7 +11,7 @@ import { link } from "../lib/router.js";
 
 /**
  * @import { Column } from "../lib/sorting.js"
- * @import { Resource } from "../lib/types.js"
+ * @import { Findings, Resource } from "../lib/types.js"
  * @typedef {keyof typeof STATES} State
  * @typedef {{partition: number, state: State, source_end_offset: number | null, end_offset: number | null,
  *   lag: number | null, contact_age_s: number | null, error: string | null, note?: string | null}} Partition
@@ -63,10 +63,10 @@ async function loadStalled(signal) {
     stalled.push(...page.mirrors.filter(({ state }) => STATES[state].tone === "bad"));
     token = page.next_page_token ?? "";
   } while (token && stalled.length <= WARNINGS_SHOWN_MAX);
-  return stalled;
+  return { items: stalled, isComplete: !token };
 }
 
-/** @type {() => Resource<Mirror[]>} */
+/** @type {() => Resource<Findings<Mirror>>} */
 export const useStalledMirrors = () => useResource(loadStalled, [], WARNINGS_POLL_MS);
 
 /**

@@ -3,11 +3,11 @@ import { Field, PartitionField, options, submit, useDraft } from "../components/
 import { Card } from "../components/page.js";
 import { ApiError, request, topicPath } from "../lib/api.js";
 import { syntaxError } from "../lib/json.js";
+import { parseHeaders, parseText } from "../lib/notation.js";
 import { html } from "../lib/preact.js";
 import { useAction } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
-import { parseHeaders } from "../lib/settings.js";
 import { parseDuration } from "../lib/units.js";
 
 const FORMATS = { json: "JSON", payload: "Text", base64: "Base64" };
@@ -26,7 +26,7 @@ function encodeValue({ format, value }) {
 async function publish(name, values, key) {
   const metadata = JSON.stringify({
     headers: parseHeaders(values.headers),
-    key: values.key || undefined,
+    key: parseText(values.key) || undefined,
     ttl_s: parseDuration(values.ttl.trim() || "0") || undefined,
     delay_s: parseDuration(values.delay.trim() || "0") || undefined,
     idempotency_key: values.id || (values.on_duplicate === "replace" ? undefined : key),

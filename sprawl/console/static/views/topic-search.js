@@ -2,7 +2,7 @@
 // The progress and the results of a message search.
 import { Empty, Failure, Notice } from "../components/feedback.js";
 import { TopicMessages } from "../components/messages.js";
-import { count } from "../lib/format.js";
+import { count, plural } from "../lib/format.js";
 import { retainedIn } from "../lib/messages.js";
 import { html, useLayoutEffect, useState } from "../lib/preact.js";
 import { MessageSearch } from "../lib/search.js";
@@ -18,6 +18,7 @@ const STATES = {
   stopped: "Stopped.",
   matches: "Paused after a page of matches.",
   limit: "Paused at the scan limit.",
+  blocked: "Paused before messages that cannot be read yet.",
   finished: "Finished.",
   failed: "Failed.",
 };
@@ -43,13 +44,15 @@ export function SearchResults({ topic, filter }) {
       <strong role="status">${STATES[state]}</strong>
       ${totalCount !== null && html`
         <span class="muted">
-          ${`${count(messages.length)} found in ${count(scannedCount)} of ${count(totalCount)} messages`}
+          ${`${count(messages.length)} found in ${count(scannedCount)} of ${count(totalCount)} ${search.hasHoles ? "offsets" : "messages"}`}
         </span>`}
       ${state !== "finished" && html`
         <progress aria-label="Search progress" max=${totalCount || 1} value=${scannedCount} />
         <button onClick=${isRunning ? () => search.stop() : run}>${isRunning ? "Stop" : "Continue"}</button>`}
     </div>
     <${Failure} error=${search.error} />
+    ${search.encryptedCount > 0 && html`
+      <${Notice} tone="warn">The text was not searched for in ${plural(search.encryptedCount, "encrypted value")}.<//>`}
     ${search.gaps.map(({ partition, from, to, reason }) => html`
       <${Notice} tone="warn">${`Partition ${partition} lost offsets ${from} to ${to}: ${reason}`}<//>`)}
     <${TopicMessages} topic=${topic} messages=${messages}>

@@ -17,6 +17,8 @@ import { MirrorStatus } from "./topic-mirror.js";
 import { Publish } from "./topic-publish.js";
 import { EditTopic, TopicSettings } from "./topic-settings.js";
 import { LiveTail } from "./topic-tail.js";
+import { TransactionNotice } from "./topic-transactions.js";
+import { DeletedNotice } from "./topics-deleted.js";
 
 const PARTITION_COLUMNS = [
   ["Partition", (one) => one.partition],
@@ -35,7 +37,9 @@ async function load(name, signal) {
   const [times, ends] = record(`topic/${topic.topic_id}`, [end]);
   const previous = ends.at(-2) ?? null;
   const elapsed = times.at(-1) - times.at(-2);
-  if (previous !== null) return { ...topic, rate: Math.max(0, end - previous) / elapsed };
+  // Transaction markers take offsets too.
+  const hasMarkers = topic.partitions.some((one) => one.last_stable_offset !== undefined);
+  if (previous !== null && !hasMarkers) return { ...topic, rate: Math.max(0, end - previous) / elapsed };
   const recorded = await loadOptionalActivity({ scope: "topics", name, count: 1 }, signal);
   return { ...topic, rate: recorded.latest(name, "published_per_s") };
 }
@@ -93,10 +97,12 @@ export function Topic({ name, tab, query }) {
     <//>
     <${Loaded} resource=${resource}>
       ${(topic) => html`
+        <${TransactionNotice} topic=${topic} reload=${reload} />
         <${Totals} topic=${topic} />
         <${Tabs} key=${topic.topic_id} base=${link("topics", name)} tabs=${tabs} selected=${tab}
           ...${{ topic, query, reload }} />`}
     <//>
+    ${error?.status === 404 && html`<${DeletedNotice} name=${name} reload=${reload} />`}
     ${error?.status === 404 && rights.publish(name) && html`
       <${Publish} title="Publish the first message" topic=${{ name, partitions: [] }} reload=${reload} />`}`;
 }

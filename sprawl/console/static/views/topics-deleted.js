@@ -15,7 +15,7 @@ import { loadSortedPage } from "../lib/sorting.js";
 
 /**
  * @import { Column } from "../lib/sorting.js"
- * @import { Query } from "../lib/types.js"
+ * @import { Page, Query, Resource } from "../lib/types.js"
  * @typedef {{name: string, topic_id: string, messages: number, bytes: number, deleted: string}} DeletedTopic
  */
 
@@ -33,16 +33,34 @@ function RestoreEffects({ name }) {
     <//>`;
 }
 
-/** @param {{topic: DeletedTopic}} props */
-function Restore({ topic: { name, topic_id } }) {
+/** @param {{topic: DeletedTopic, onDone?: () => void}} props */
+function Restore({ topic: { name, topic_id }, onDone }) {
   async function restore() {
     const restored = await request("POST", `${topicPath(name)}:undelete`, { query: { topic_id, rename: true } });
     navigate(link("topics", restored.name));
+    onDone?.();
   }
   return html`
     <${DialogButton} label="Restore" title="Restore topic" action=${restore}>
       <p>This restores <strong>${name}</strong> with its messages and settings.</p>
       <${RestoreEffects} name=${name} />
+    <//>`;
+}
+
+/**
+ * Say that a missing topic can be restored, before a publish takes its name.
+ * @param {{name: string, reload: () => void}} props
+ */
+export function DeletedNotice({ name, reload }) {
+  const { manage } = useRights();
+  const filter = { deleted: true, prefix: name, limit: 100, page: undefined };
+  /** @type {Resource<Page<DeletedTopic>>} */
+  const { data } = useResource((/** @type {AbortSignal} */ signal) => list("topics", filter, signal), [name]);
+  const topic = data?.items.findLast((one) => one.name === name);
+  return topic && html`
+    <${Notice} tone="warn">
+      <span>This topic was deleted ${ago(topic.deleted)}. A publish gives its name to a new, empty topic.</span>
+      ${manage(name) && html`<${Restore} topic=${topic} onDone=${reload} />`}
     <//>`;
 }
 

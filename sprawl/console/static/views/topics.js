@@ -26,11 +26,11 @@ const COLUMNS = [
 ];
 
 function NoTopics({ query }) {
-  const { admin } = useRights();
+  const { admin, visibleOnly } = useRights();
   if (query.page) return html`<${Empty} title="No more topics" />`;
   if (query.q) return html`<${Empty} title="No matching topics">No name contains “${query.q}”.<//>`;
   return html`
-    <${Empty} title="No topics yet">
+    <${Empty} title="No topics${visibleOnly || " yet"}">
       ${admin ? "Create one, or publish a message:" : "Only topics that you may use are listed."}
       ${admin && html`<pre>sprawlctl -n ${location.origin} publish -t orders -m hello</pre>`}
     <//>`;

@@ -44,6 +44,7 @@ const EXPIRY = {
   parse(text) {
     if (/^never$/i.test(text)) return null;
     const [, date] = text.match(/^(?:@|time:)?(\d{4}-.*)/i) ?? [];
+    if (!date && Number(text) > 0) throw new Error(`“${text}” is ambiguous. Enter a date such as 2030-01-31, or a duration such as 90d`);
     if (!date) return new Date(Date.now() + 1000 * parseDuration(text)).toISOString();
     const lacksZone = /[T ]\d\d:[\d:.]+$/i.test(date);
     if (Date.parse(lacksZone ? `${date}Z` : date) < Date.now()) throw new Error(`“${text}” is in the past. To expire the user now, enter 0`);

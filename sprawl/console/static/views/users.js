@@ -122,7 +122,7 @@ function rightsOf(user) {
  * List the quotas that are set, with their usage if it is measured.
  * @param {User} user
  */
-function quotasOf({ quotas, usage }) {
+export function quotaFacts({ quotas, usage }) {
   const limits = [
     quotas.stored_bytes && ["Storage", `${usage ? `${bytes(usage.stored_bytes)} of ` : ""}${formatSize(Number(quotas.stored_bytes))}`],
     quotas.partitions && ["Partitions", `${usage ? `${count(usage.partitions)} of ` : ""}${count(quotas.partitions)}`],
@@ -144,7 +144,7 @@ function details(user) {
       <${Notice}>The previous secret is valid until ${expiry(user.previous_secret_expires)}.<//>`}
     <div class="columns">
       <${Card} title="Rights"><${Facts} items=${rightsOf(user)} /><//>
-      <${Card} title="Quotas" note="rates and connections count per node"><${Facts} items=${quotasOf(user)} /><//>
+      <${Card} title="Quotas" note="rates and connections count per node"><${Facts} items=${quotaFacts(user)} /><//>
     </div>
     <${Card} title="Credential">
       <${Facts} items=${[["Kind", credential], ["Expires", expiry(user.expires)]]} />
