@@ -400,6 +400,7 @@ def _messages_dropped(seen: Observation) -> Diagnosis | None:
 def _unused_topic(seen: Observation) -> Diagnosis | None:
     """Report ``topic_not_found`` if a topic does not exist yet.
 
+    Report ``topic_deleted`` if a topic was deleted, and can still be restored.
     Report ``topic_misspelled`` if a topic has no messages, but one with a similar name has.
     """
     if (topic := seen.unused_topic) is None:
@@ -461,7 +462,8 @@ def _open_transaction(seen: Observation) -> Diagnosis | None:
 def _throughput_limit(seen: Observation) -> Diagnosis | None:
     """Report ``rate_limited`` if a rate limit holds back an overdue backlog.
 
-    Report ``in_flight_limit`` if a limit on leases, or a paused key, holds it back.
+    Report ``in_flight_limit`` if a limit on leases holds back an overdue backlog.
+    Report ``key_paused`` if paused keys hold back an overdue backlog.
     Report ``workers_busy`` if the backlog is overdue, and all workers are busy.
     """
     config, states = seen.config, seen.stats.states
