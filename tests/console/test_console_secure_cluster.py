@@ -75,7 +75,8 @@ def hold_job_batch(api, client):
     """Return a queue whose job batch is held by one dead member."""
     queue = Queue(client, history=True)
     queue.submit(queue.jobs("bad"))
-    HistoryQueue(api, queue.name).settle("term", pull(api, queue.name), reason="no ink")
+    (job,) = pull(api, queue.name)
+    api.ok("POST", f"subscriptions/{queue.name}:term", ack_ids=[job["ack_id"]], reason="no ink")
     queue.expect_held(dead=1)
     return queue
 
@@ -171,7 +172,7 @@ def test_open_pages_outlast_the_failure_of_their_leader(page, cluster, node, api
     api.ok("PUT", "subscriptions/spread", topics=["spread"])
     api.publish("spread", [{"payload": "job", "key": str(number)} for number in range(600)])
     page.open(node)
-    page.wait(lambda: page.texts(".stats dd")[0].startswith("60"))
+    page.expect("Due\n60", ".stats div")
     page.script("""
         window.dueCounts = new Set();
         const due = document.querySelector(".stats dd");
