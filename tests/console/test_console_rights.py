@@ -103,7 +103,7 @@ def test_every_page_of_a_topic_works_with_one_right(page, secure_node, admin, ri
         page.click("Edit")
         page.submit(retention_count="500")
     page.click("Consumers")
-    page.expect("No subscription reads this topic")
+    page.expect("No subscription that you may see reads this topic")
     assert ("Create subscription" in page.texts("button")) == (right == "read")
     for tab, text in {"Partitions": "Next offset", "Settings": "Cleanup policy"}.items():
         page.click(tab, ".tabs a")
