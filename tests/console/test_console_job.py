@@ -185,21 +185,22 @@ def test_only_a_consumer_may_cancel(page, tmp_path):
 
     admin = Admin(tmp_path)
     with Node(tmp_path, authFile=admin.file) as node, Api(node, admin.token) as api:
-        message_id = HistoryQueue(api, "mail").publish("welcome-1")
+        HistoryQueue(api, "mail")
         api.ok("PUT", "subscriptions/all", topics=["mail"], **{"from": "earliest"})
         publisher = admin.create(node, "web", publish=["mail"])
+        with Api(node, publisher) as own:
+            own.publish("mail", [{"payload": "job", "idempotency_key": "welcome-1"}])
         worker = admin.create(
             node, "worker", read=["mail"], describe=["mail"], subscriptions=["mail"]
         )
         page.open(node)
-        open_as(publisher, message_id)
-        page.expect("Your token may not see the result")
         open_as(publisher, "welcome-1")
         assert not has_cancel_button(page)
         assert page.texts(".notice") == page.texts(".job a") == []
 
         open_as(admin.create(node, "reader", read=["mail"]), "welcome-1")
         page.wait(lambda: page.texts("td.name") == ["all", "mail"])
+        page.expect("Your token may not see the result")
         assert not has_cancel_button(page)
 
         open_as(worker, "welcome-1")
