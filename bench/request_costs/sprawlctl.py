@@ -125,4 +125,4 @@ def _commands(group: click.Group, path: str) -> Iterator[str]:
 def _run(words: list[str], output: Path) -> None:
     with output.open("w") as file, redirect_stdout(file), redirect_stderr(file):
         status = main(words)
-    assert status == 0, output.read_text()
+    assert status == 0, (status, output.read_text())
