@@ -4923,7 +4923,7 @@ class ConsumerRequest:
     ) -> ConsumerRequest: ...
     @staticmethod
     def from_http(request: object, default_lease_ns: int) -> ConsumerRequest | None:
-        """Parse a ``Request``. Returns None if the ASGI application must serve it."""
+        """Parse a ``Request``. Returns None if the application must serve it."""
 
     def acks(self) -> AckRequest | None: ...
     def body_without_acks(self) -> bytes:

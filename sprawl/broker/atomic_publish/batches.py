@@ -104,6 +104,8 @@ def located(error: SprawlError, index: int, field: str = "") -> SprawlError:
 
 def random_partition(topic: TopicDescription) -> int:
     """Choose a partition for messages without a key, preferably one that has a leader."""
+    if len(topic.partitions) == 1:
+        return 0
     available = [one for one in topic.partitions if one.leader is not None]
     return secrets.choice(available or topic.partitions).partition
 

@@ -151,29 +151,38 @@ class TransactionTable:
 
     def _add(self, record: TransactionRecord, size_bytes: int) -> None:
         name = record.transactional_id
-        if name in self.by_id:
-            self._remove(name)
+        old = self.by_id.get(name)
+        if old is not None and (old.owner, _producer_ids(old)) == (
+            record.owner,
+            _producer_ids(record),
+        ):
+            # Most changes of a record affect neither its counts nor its producer ids.
+            self._update_usage(record, 0, size_bytes - self._sizes[name])
+        else:
+            if old is not None:
+                self._remove(name)
+            self._ids_by_producer_id.update(dict.fromkeys(_producer_ids(record), name))
+            self._update_usage(record, 1, size_bytes)
         self.by_id[name], self._sizes[name] = record, size_bytes
-        self._ids_by_producer_id.update(dict.fromkeys(_producer_ids(record), name))
-        self._update_usage(record, 1)
         if record.is_open:
             self.open_ids.add(name)
+        else:
+            self.open_ids.discard(name)
         self.on_change(name)
 
     def _remove(self, name: str) -> None:
         record = self.by_id.pop(name)
-        self._update_usage(record, -1)
-        del self._sizes[name]
+        self._update_usage(record, -1, -self._sizes.pop(name))
         self.open_ids.discard(name)
         for producer_id in _producer_ids(record):
             self._ids_by_producer_id.pop(producer_id, None)
 
-    def _update_usage(self, record: TransactionRecord, sign: int) -> None:
-        kind, added_bytes = record.is_one_request, sign * self._sizes[record.transactional_id]
+    def _update_usage(self, record: TransactionRecord, added_count: int, added_bytes: int) -> None:
+        kind = record.is_one_request
         key = kind, record.owner
-        self._counts[kind] += sign
+        self._counts[kind] += added_count
         self._bytes[kind] += added_bytes
-        self._counts_by_owner[key] += sign
+        self._counts_by_owner[key] += added_count
         self._bytes_by_owner[key] += added_bytes
         if not self._counts_by_owner[key]:
             del self._counts_by_owner[key], self._bytes_by_owner[key]
@@ -213,5 +222,5 @@ def _slot_of(record: TransactionRecord) -> int:
     return slot_of_producer(record.producer.producer_id)
 
 
-def _producer_ids(record: TransactionRecord) -> list[int]:
-    return [one.producer_id for one in (record.producer, record.ending_producer) if one is not None]
+def _producer_ids(record: TransactionRecord) -> set[int]:
+    return {record.producer.producer_id, (record.ending_producer or record.producer).producer_id}

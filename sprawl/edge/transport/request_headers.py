@@ -1,7 +1,7 @@
 """Look up the headers of a request."""
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Final, overload
 
 
 class Headers(Mapping[str, str]):
@@ -16,7 +16,11 @@ class Headers(Mapping[str, str]):
         self.raw: Final = raw
         self._first_values: Final = dict(reversed(raw))
 
-    def get(self, name: str, default: Any = None, /) -> Any:
+    @overload
+    def get(self, name: str, /) -> str | None: ...
+    @overload
+    def get[T](self, name: str, default: T, /) -> str | T: ...
+    def get(self, name: str, default: object = None, /) -> object:
         """Return a header's first value, or ``default``."""
         value = self._first_values.get(name.encode())
         return default if value is None else value.decode("latin-1")
