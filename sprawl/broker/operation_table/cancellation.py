@@ -159,9 +159,11 @@ async def _cancel_unsettled(
     if name in _CANCELLED_STATES:
         live.mark_busy()
         live.wake_unblocked_consumers()
+        # A shared write ends its tick before this task resumes, which would then wait for the next one.
+        is_idle = not (broker.engine.is_dirty() or broker.engine.has_commit_in_flight())
         # The release goes first, so that no failure leaves a cancelled message with its key.
         broker.engine.dedup.release_key((*place, offset), append_ns, now_ns)
-        await live.wait_until_appended()
+        await live.wait_until_appended(at_once=is_idle)
         await broker.wait_durable()
     return MessageState(name or "missing")
 

@@ -480,9 +480,15 @@ class LiveSubscription:
         """
         return self.queue.write_soon(with_leases)
 
-    async def wait_until_appended(self) -> None:
-        """Wait until the acks so far are appended to the log, but not yet durable."""
-        await asyncio.shield(self.write_soon())
+    async def wait_until_appended(self, *, at_once: bool = False) -> None:
+        """Wait until the acks so far are appended to the log, but not yet durable.
+
+        With ``at_once``, the write is not shared with later requests, and this does not yield.
+        """
+        written = self.write_soon()
+        if at_once:
+            self.queue.driver.flush()
+        await asyncio.shield(written)
 
     def expire_leases(self) -> None:
         """Expire overdue leases, and disconnect stalled consumers if ``on_full`` says so."""
