@@ -3,6 +3,8 @@
 
 from libc.time cimport gmtime_r, strftime, time_t, tm
 
+import re
+
 from msgspec import UNSET, json
 from msgspec.structs import astuple
 from orjson import Fragment
@@ -10,12 +12,13 @@ from orjson import Fragment
 from sprawl._hot.step_table import entry_bytes
 from sprawl._native import topic_id_text
 from sprawl.errors import InvalidRequest, SprawlError, TooLarge
-from sprawl.limits import MIB, RESULT_BYTES_MAX
+from sprawl.limits import JOB_BATCH_ID_BYTES_MAX, MIB, RESULT_BYTES_MAX
 from sprawl.util.step_entries import OUTPUT_KINDS, Entry, Wait
 
 # The stored entries that one response replays, for all of its jobs.
 cdef Py_ssize_t REPLAY_BYTES = 4 * MIB, BYTES_PER_ENTRY = 100
 cdef dict REFERENCE_FIELDS = {"step": "job_batch", "wait": "signal", "received": "signal", "signal": "id"}
+cdef object JOB_BATCH_ID = re.compile(rf"[A-Za-z0-9_.-]{{1,{JOB_BATCH_ID_BYTES_MAX}}}")
 cdef object encode_json = json.encode
 
 
@@ -103,7 +106,7 @@ cdef class StepBatch:
                 if self.replay_bytes <= 0:
                     result["sequence"], result["has_more"] = end, True
                     break
-                self.replay_bytes -= entry_bytes(entry) + BYTES_PER_ENTRY
+                self.replay_bytes -= entry_bytes(log.with_value(entry)) + BYTES_PER_ENTRY
                 later.append(entry)
             end = entry.sequence
         before = [entry for entry in found if entry.sequence <= after]
@@ -133,8 +136,11 @@ cdef object copy_number_of(log, tuple position):
 
 cdef str sign(str batch_id, str job_id, str author):
     """Return the author of a step with a job batch. Raises InvalidRequest unless that has the job's id."""
-    if not batch_id.startswith(f"{job_id}."):
-        detail = f"job_batch {batch_id!r} must start with the job's id, as in '{job_id}.1'"
+    if not (batch_id.startswith(f"{job_id}.") and JOB_BATCH_ID.fullmatch(batch_id)):
+        detail = (
+            f"job_batch {batch_id!r} must start with the job's id, as in '{job_id}.1', and have up to "
+            f'{JOB_BATCH_ID_BYTES_MAX} letters, digits, "_", "-" and "."'
+        )
         raise InvalidRequest(detail, code="invalid_member")
     return author
 

@@ -10,7 +10,6 @@ from sprawl.util.step_entries import Entry
 from sprawl.util.step_log import StepLog as StepLog
 from sprawl.util.step_log import entry_bytes as entry_bytes
 
-BOUNDS_ID: Final[str]
 FIRST_HEADER: Final[str]
 """Marks the first record of a chain, for the cleaner."""
 
@@ -51,6 +50,8 @@ class StepTable:
 
     purge_offset: int
     """The cleaner may purge the records below it at any time, unless they have been rewritten."""
+    was_empty: bool
+    """Whether this table has appended all records of the topic."""
     unsettled_mark: int | None
     """The commit that a search must wait for: 0 for none, and None for the newest."""
 
@@ -65,11 +66,15 @@ class StepTable:
     @property
     def logs(self) -> dict[str, StoredLog]: ...
     @property
-    def bounds_log(self) -> StoredLog | None:
-        """None until ``set_bounds`` is called, and again after a failed write of the bounds."""
+    def loading(self) -> set[str]:
+        """The jobs whose log the caller is reading."""
 
-    def set_bounds(self, log: StoredLog, is_complete: bool) -> None:
-        """Use a log that stays held. Unless ``is_complete``, every job needs a search."""
+    @property
+    def searched_topics(self) -> set[str]:
+        """The ids of the topics whose jobs have needed a search for lack of ``set_end``."""
+
+    def set_end(self, partition: str, offset: int) -> None:
+        """Record a current high watermark. ``partition`` is a broker id without its offset."""
 
     def hold(self, job_id: str, held: list[StoredLog]) -> StoredLog | None:
         """Keep a job's log in memory, and add it to ``held``. Return None if it needs a search."""
@@ -96,7 +101,7 @@ class StepTable:
     def is_condemned(self, log: StoredLog) -> bool:
         """Return whether a log starts below ``purge_offset``."""
 
-    def select_rewrites(self, logs: Iterable[StoredLog | None]) -> list[StoredLog]:
+    def select_rewrites(self, logs: Iterable[StoredLog]) -> list[StoredLog]:
         """Return the logs that are long or condemned."""
 
 def is_long(log: StoredLog) -> bool:

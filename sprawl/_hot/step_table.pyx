@@ -4,9 +4,8 @@
 Each record has some entries of one job, and the offset of that job's previous record. The job index
 finds the newest. ``sprawl.broker.steps.store`` does everything that waits.
 
-Most requests are for a new job, which has no record to find. The log named ``BOUNDS_ID`` proves that
-without a search: it has an upper bound for the offsets of the jobs with records, and is extended before
-a record would exceed it.
+Most requests are for a new job, which has no record to find. A search is unnecessary if the job was
+published after this table was created, and no log with its offset or a higher one has been evicted.
 """
 
 include "../util/step_log.py"
@@ -15,24 +14,19 @@ from collections import OrderedDict
 
 import orjson
 from msgspec import msgpack
-from xxhash import xxh3_64_intdigest
 
 from sprawl._native import encode_batch
 from sprawl.errors import SprawlError, Unavailable, error_for
 from sprawl.limits import KIB, MIB, STEPS_CACHE_BYTES
 
-BOUNDS_ID = "bounds"
 FIRST_HEADER = "first"
 
-# The simulation lowers these three.
-_BOUND_STEP = 1024
+# The simulation lowers these two.
 _RECORD_BYTES = MIB
 # A chain is rewritten once it has this many records, if reading them costs more than rewriting.
 _CHAIN_RECORDS_MIN = 128
 
 cdef Py_ssize_t READ_COST_BYTES = 4 * KIB
-# Partitions that share a bound only cause more searches, and the number of bounds stays limited.
-cdef unsigned long long BOUNDS_COUNT = 4096
 cdef Py_ssize_t MEMORY_BYTES_EMPTY = 2_000, MEMORY_BYTES_PER_ENTRY = 400
 cdef bytes IDEMPOTENCY_KEY_HEADER = b"\x02", JOB_ID_HEADER = b"sprawl-job-id"
 cdef tuple FIRST = (FIRST_HEADER.encode(), b"1")
@@ -51,9 +45,8 @@ class StoredLog(StepLog):
         self.changed_ms = self.mark = self.users_count = self.cached_bytes = 0
         self.cancellations_count = 0
         self.is_valid, self.loss = True, ""
-        partition, _, offset = job_id.rpartition("-")
+        self.partition, _, offset = job_id.rpartition("-")
         self.offset = int(offset) if offset.isdecimal() else -1
-        self.bound_name = str(<unsigned long long>xxh3_64_intdigest(partition.encode()) % BOUNDS_COUNT)
 
     def require_intact(self):
         if self.loss:
@@ -85,38 +78,38 @@ cdef class LogCache:
 
 cdef class StepTable:
     cdef readonly dict logs
-    cdef readonly object bounds_log
+    cdef readonly set loading, searched_topics
+    cdef public bint was_empty
     cdef public long long purge_offset
     cdef public object unsettled_mark
     cdef object engine, create_topic
     cdef LogCache cache
     cdef str topic, key_prefix
     cdef long long keys_count
-    # Both are None while the bounds are unknown. A job from `searched_below` on has records only if its
-    # log is in memory.
-    cdef dict bounds, searched_below
+    # By partition: its end at some time since this table was created, and the end of its evicted jobs.
+    cdef dict ends, evicted_ends
 
     def __cinit__(self, engine, LogCache cache not None, str topic, str key_prefix, create_topic):
         self.engine, self.cache, self.create_topic = engine, cache, create_topic
         self.topic, self.key_prefix, self.logs = topic, key_prefix, {}
+        self.loading, self.searched_topics, self.ends, self.evicted_ends = set(), set(), {}, {}
 
-    def set_bounds(self, log, bint is_complete):
-        self.bounds_log, self.bounds = log, None
-        if is_complete:
-            self.bounds = {entry.name: int(entry.value) for entry in log.entries.values()}
-        if self.searched_below is None and is_complete:
-            self.searched_below = dict(self.bounds)
+    def set_end(self, str partition, offset):
+        self.ends.setdefault(partition, offset)
+
+    cdef bint is_new(self, log) except -1:
+        if (end := 0 if self.was_empty else self.ends.get(log.partition)) is None:
+            self.searched_topics.add(log.partition.partition("-")[0])
+            return False
+        return log.offset >= max(end, self.evicted_ends.get(log.partition, 0))
 
     cpdef object hold(self, str job_id, list held):
         if (log := self.logs.get(job_id)) is not None:
             self.cache.take(log)
-        elif self.bounds is None:
-            return None
-        else:
-            log = StoredLog(job_id)
-            if log.offset < self.searched_below.get(log.bound_name, 0):
-                return None
+        elif job_id not in self.loading and self.is_new(log := StoredLog(job_id)):
             self.logs[job_id] = log
+        else:
+            return None
         log.users_count += 1
         held.append(log)
         return log
@@ -145,37 +138,20 @@ cdef class StepTable:
 
     cdef int drop(self, log) except -1:
         del self.logs[log.job_id]
-        if log is self.bounds_log:
-            self.bounds_log = self.bounds = None
-        elif self.searched_below is not None and (log.last_sequence or log.attempt_id):
-            below = self.searched_below.get(log.bound_name, 0)
-            self.searched_below[log.bound_name] = max(below, log.offset + 1)
+        if log.last_sequence or log.attempt_id:
+            self.evicted_ends[log.partition] = max(self.evicted_ends.get(log.partition, 0), log.offset + 1)
 
     cpdef append(self, log, long long now_ns):
         cdef list parts = split_entries(log.unwritten)
         log.changed_ms = now_ns // 1_000_000
         log.unwritten.clear()
         try:
-            if log is not self.bounds_log:
-                self.extend_bounds(log, now_ns)
             for part in parts:
                 self.append_record(log, log.chain, part, now_ns, part is parts[-1])
         except SprawlError:
             self.forget(log)
             raise
         log.mark = self.engine.mark()
-
-    cdef int extend_bounds(self, log, long long now_ns) except -1:
-        if self.bounds_log is None:
-            raise changed_error()
-        if self.bounds is None:
-            # Another replica may still have the lost bounds, which an empty log replaces.
-            if self.bounds_log.chain.last_offset is None:
-                self.append(self.bounds_log, now_ns)
-        elif log.offset >= self.bounds.get(log.bound_name, 0):
-            bound = self.bounds[log.bound_name] = log.offset + _BOUND_STEP
-            self.bounds_log.write([Entry("cursor", log.bound_name, 0, b"%d" % bound)], 0)
-            self.append(self.bounds_log, now_ns)
 
     cpdef append_record(self, log, Chain chain, list entries, long long now_ns, bint is_last):
         if not log.is_valid:
@@ -209,7 +185,7 @@ cdef class StepTable:
         return first_offset is not None and first_offset < self.purge_offset
 
     def select_rewrites(self, logs):
-        return [log for log in logs if log is not None and (is_long(log) or self.is_condemned(log))]
+        return [log for log in logs if is_long(log) or self.is_condemned(log)]
 
 
 cpdef bint is_long(log) except -1:

@@ -474,7 +474,7 @@ class StepServices:
             engine, delivery, broker.consumers.acks, broker.explainer_of, charged_topics
         )
         self.cleaner: Final[StepCleaner] = StepCleaner(
-            engine, broker.view, broker.tiers, delivery, self.logs
+            engine, broker.view, broker.tiers, delivery, self.logs, broker.peers
         )
         broker.job_batches.runner.cancel_children = partial(
             self.logs.cancel_children_at, broker.operations

@@ -2,6 +2,8 @@
 
 import asyncio
 import inspect
+import math
+import time
 from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from types import AsyncGeneratorType, GeneratorType
@@ -64,6 +66,7 @@ class Attempt:
 
     async def conclude(self, work: Awaitable[object]) -> object:
         """Await the task, store its last output, and pass its result to its parent, if it has one."""
+        started_s = time.monotonic()
         try:
             outcome = await work
         except BaseException as error:
@@ -81,7 +84,9 @@ class Attempt:
                 return self._suspended(is_swallowed=True)
             await run.flush()
         elif message.lease.is_redelivered and not isinstance(outcome, Postponed):
-            await discard_earlier_output(self._broker, message)
+            # The task has succeeded, so this must not use up its timeout.
+            left_s = (self.task.timeout_s or math.inf) - (time.monotonic() - started_s)
+            await discard_earlier_output(self._broker, message, left_s / 2)
         if not isinstance(outcome, Postponed) and (parent := parent_of(message)):
             if message.lease.is_nacked or message.lease.term_reason is not None:
                 return outcome  # The task has returned or rejected its message.

@@ -173,6 +173,8 @@ def test_a_replay_of_large_logs_has_pages(queue):
 
 def test_children_cannot_start_after_their_parent_is_cancelled(queue):
     job_id, job = queue.start()
+    invalid = queue.steps(job, step("children", None, job_batch=f"{job_id}.a:b"))
+    assert (invalid["result"], invalid["error"]["code"]) == ("rejected", "invalid_member")
     queue.steps(job, step("children", None, job_batch=f"{job_id}.1"))
     for _ in range(2):
         queue.call("POST", f"/v1/messages/{job_id}:cancel", {})

@@ -17,8 +17,8 @@ from unittest.mock import patch
 
 import httpx
 
-from sprawl._native import slot_of
 from sprawl._hot import step_table
+from sprawl._native import slot_of
 from sprawl.broker.steps import cleaner
 from tests.accounting.deployment import Deployment
 from tests.simulation.http import Parser, encode_request
@@ -36,7 +36,7 @@ _TOPIC: Final = "orders"
 _LOWER_LIMITS: Final = (
     (step_table, {"STEPS_CACHE_BYTES": 0}),
     (step_table, {"_CHAIN_RECORDS_MIN": 3}),
-    (step_table, {"_RECORD_BYTES": 100, "_BOUND_STEP": 1}),
+    (step_table, {"_RECORD_BYTES": 100}),
     (cleaner, {"STEPS_DISK_PERCENT": 0, "_INTERVAL_S": 0.5, "_GROWTH": 1}),
 )
 

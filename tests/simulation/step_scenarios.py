@@ -162,7 +162,7 @@ def job_is_repeated_while_its_steps_expire(nodes: SimulatedNodes, _: Path) -> No
     with patch.object(StepCleaner, "_move", move_and_stall):
         queue.pass_days(6)
         queue.pass_days(2)
-        assert errors == [None, None]  # The bounds, and the job.
+        assert errors == [None]
         queue.call("POST", f"{_WORK}:seek", {"from": "earliest"})
         queue.store(job := queue.pull(), "b")
         time.sleep(30)
@@ -215,22 +215,20 @@ def unreadable_steps_do_not_run_again(nodes: SimulatedNodes, _: Path) -> None:
     assert f"the steps of job {job['id']} are lost: a gap" in lost["error"]["detail"]
     assert queue.call("POST", f"/v1/messages/{job['id']}:cancel", {})
 
-    # The bounds were unreadable too. They are now readable again, but do not cover this job.
-    queue.call("PUT", "/v1/topics/later", {})
-    queue.call("PATCH", _WORK, {"topics": ["jobs", "later"]})
-    queue.call("POST", "/v1/topics/later/messages", content="job")
-    with patch.object(store, "read_at", side_effect=Expired("a gap", code="message_expired")):
-        queue.store(later := queue.pull(), "a")
-    assert queue.replay(later) == ["a"]
 
-
-def new_jobs_need_no_search(nodes: SimulatedNodes, _: Path) -> None:
-    """A search can read every index on the disk."""
-    queue = _Queue(nodes)
-    first = queue.start("a")
-    with patch.object(store.StepStore, "_find_newest", side_effect=AssertionError):
-        second = queue.start("b")
-    assert [queue.replay(first), queue.replay(second)] == [["a"], ["b"]]
+def new_jobs_need_no_search(nodes: SimulatedNodes, _: Path, count: int) -> None:
+    """A search can read every index on the disk. Only the jobs that an earlier owner had need one."""
+    queue = _Queue(nodes, count=count)
+    jobs = [queue.start("a")]
+    forbid_searches = patch.object(store.StepStore, "_find_newest", side_effect=AssertionError)
+    with forbid_searches:
+        jobs.append(queue.start("a"))
+    assert queue.replay(jobs[0]) == ["a"]
+    time.sleep(_CLEANER_PASS_S)
+    with forbid_searches:
+        jobs.append(queue.start("a"))
+    assert _step_names(queue.send(jobs[1], after=0)) == ["a"]
+    assert list(map(queue.replay, jobs)) == [["a"]] * 3
 
 
 def steps_drain_a_full_disk(nodes: SimulatedNodes, _: Path) -> None:
@@ -314,7 +312,6 @@ STEP_SCENARIOS: Final = {
         for one in (
             steps_expire_after_a_week,
             job_is_repeated_while_its_steps_expire,
-            new_jobs_need_no_search,
             large_step_log_is_moved,
             largest_step_log_reaches_every_node,
             unreadable_steps_do_not_run_again,
@@ -327,4 +324,6 @@ STEP_SCENARIOS: Final = {
     "steps_keep_to_their_memory_share": partial(steps_keep_to_their_share, settings=_NO_DISK),
     "suspended_job_raises_no_alarm": partial(suspended_job_raises_no_alarm, count=1),
     "many_suspended_jobs_raise_no_alarm": partial(suspended_job_raises_no_alarm, count=270),
+    "new_jobs_need_no_search": partial(new_jobs_need_no_search, count=1),
+    "new_jobs_need_no_search_in_a_cluster": partial(new_jobs_need_no_search, count=3),
 }

@@ -21,6 +21,7 @@ from sprawl.tasks import (
     SignalTimeout,
     current_job,
 )
+from sprawl.tasks.steps.connection import StepConnection
 from sprawl.testing import TaskHarness
 from tests.support.polling import TIMEOUT_S
 from tests.tasks.systems import app, four_nodes, system
@@ -182,6 +183,19 @@ def test_a_retry_that_writes_nothing_discards_the_earlier_output(system, app, ca
     system.start_worker()
     (job := answer.enqueue()).result()
     assert written(job) == ["acknowledged"]
+
+
+@on_a_node
+def test_a_stalled_discard_does_not_fail_a_retry(system, app, calls, monkeypatch):
+    @app.task(retry=[0], max_attempts=3, timeout_s=2)
+    async def flaky():
+        calls["runs"] += 1
+        return 1 // (calls["runs"] - 1)
+
+    monkeypatch.setattr(StepConnection, "send", lambda *_: asyncio.Event().wait())
+    system.start_worker()
+    assert flaky.enqueue().result() == 1
+    assert calls["runs"] == 2
 
 
 def test_a_replay_has_all_steps_of_a_large_log(system, app, calls):

@@ -12,13 +12,14 @@ from typing import Final, Literal
 from weakref import WeakKeyDictionary
 
 from sprawl import background
-from sprawl._hot.step_table import BOUNDS_ID, FIRST_HEADER
+from sprawl._hot.step_table import FIRST_HEADER
 from sprawl._native import Engine
 from sprawl.broker.explain.message_state import is_removed
 from sprawl.broker.messages.lookup import existing_topic_name, parse_message_id
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.pacing import paced
+from sprawl.broker.peers import Peers
 from sprawl.broker.steps.recovery import SignalRecovery
 from sprawl.broker.steps.service import Steps
 from sprawl.broker.steps.store import StepStore, decode_record
@@ -52,8 +53,15 @@ class StepCleaner:
     """Cleans the steps topics of the subscriptions that this node owns."""
 
     def __init__(
-        self, engine: Engine, view: NodeView, tiers: Tiers, delivery: Subscriptions, steps: Steps
+        self,
+        engine: Engine,
+        view: NodeView,
+        tiers: Tiers,
+        delivery: Subscriptions,
+        steps: Steps,
+        peers: Peers | None,
     ) -> None:
+        self._peers: Final = peers
         self._engine: Final = engine
         self._view: Final = view
         self._tiers: Final = tiers
@@ -76,6 +84,8 @@ class StepCleaner:
         stores = await self._stores()
         self._live_bytes = {one.topic: self._live_bytes.get(one.topic, 0) for one in stores}
         for store in stores:
+            with suppress(SprawlError):
+                await store.read_ends(self._peers)
             try:
                 await self._clean(store, self._share_bytes() // len(stores))
             except SprawlError as error:
@@ -200,7 +210,7 @@ class StepCleaner:
         """Write the log that starts at ``first`` again, unless it can be removed."""
         job_id = _job_id_of(first)
         try:
-            may_run = job_id == BOUNDS_ID or await self._may_run(store, job_id, first)
+            may_run = await self._may_run(store, job_id, first)
             if may_run or not (goal == "space" or self._is_purged(job_id)):
                 with store.holding() as held:
                     log = await store.hold(job_id, held)

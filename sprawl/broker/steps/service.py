@@ -7,16 +7,17 @@ and responds once the change is committed.
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import batched
 from typing import Final, Self
 
 import orjson
 from msgspec.structs import replace
 
+from sprawl import background
 from sprawl._hot.step_requests import StepBatch, job_ids_at, readers_of
 from sprawl._hot.step_table import LogCache, StoredLog, entry_bytes
 from sprawl._native import AckRequest, Engine, slot_of
+from sprawl.broker.atomic_publish.writer import gather_results
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.messages.lookup import Position, parse_message_id, read_match
@@ -209,7 +210,6 @@ class Steps:
         """Return the log of each message's job, or None if the message is a removed copy."""
         copies = redrive_topics(store.live.slot, store.live.number).copies
         copies_id, _ = self._engine.topic_id_and_partitions(copies) or (None, 0)
-        await store.load_bounds()
         job_ids = job_ids_at(positions, copies_id)
         logs, missing = store.table.hold_all(job_ids, held)
         for index in missing:
@@ -267,23 +267,29 @@ class Steps:
     ) -> dict[str, int]:
         router, pending = store.explainer.router, {}
         log.cancellations_count += not is_dry
-        for step in log.steps_with_children():
-            find = partial(router.run, FindJobBatch(step.reference))
-            while (batch := await find()) is None and not is_dry:
+        empty = orjson.dumps({"subscription": store.live.name, "jobs": []})
+
+        async def cancel(step: Entry) -> None:
+            while (batch := await router.run(FindJobBatch(step.reference))) is None and not is_dry:
                 # The attempt may still submit it, and then be killed. Its submission now conflicts.
-                empty = orjson.dumps({"subscription": store.live.name, "jobs": []})
                 with suppress(Conflict):
                     await router.run(SubmitJobBatch(step.reference, empty))
-                    break
+                    return
             if batch is None or batch.ended_ns is not None:
-                continue
+                return
             # Any reader of the job's topic can name a job batch after the job.
             if batch.author == step.author or set(batch.subscription_ids) == {store.live.number}:
                 with suppress(NotFound):
                     _, count = await router.run(CancelJobBatch(batch.id, is_dry))
                     if count is not None:
                         pending[batch.id] = count
-        return pending
+
+        with background.DeferredErrors() as errors:
+            for some in batched(log.steps_with_children(), _LOADS_AT_ONCE, strict=False):
+                with errors.defer():
+                    for error in filter(None, await gather_results(cancel, some)):
+                        raise error
+        return dict(sorted(pending.items()))
 
 
 class _Writes:

@@ -1,6 +1,7 @@
 """Read, commit and rewrite the step logs of one subscription, which are in its private topic."""
 
 import asyncio
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import count
@@ -11,7 +12,6 @@ import msgspec
 from msgspec import Struct
 
 from sprawl._hot.step_table import (
-    BOUNDS_ID,
     Chain,
     LogCache,
     StepTable,
@@ -21,13 +21,15 @@ from sprawl._hot.step_table import (
     pending_marks,
     split_entries,
 )
-from sprawl._native import Engine, topic_id_text
+from sprawl._native import Engine, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.explain.delivery import DeliveryExplainer
-from sprawl.broker.messages.lookup import parse_message_id, read_at
+from sprawl.broker.messages.lookup import existing_topic_name, parse_message_id, read_at
 from sprawl.broker.pacing import paced
+from sprawl.broker.peers import Peers
 from sprawl.broker.search.cluster_search import complete_search, needs_scan
 from sprawl.broker.topics.config import CHARGED_TOPICS
+from sprawl.broker.topics.stats import current_topic
 from sprawl.client._generated_keys import new_key_prefix
 from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -99,18 +101,33 @@ class StepStore:
 
     async def hold(self, job_id: str, held: list[StoredLog]) -> StoredLog:
         """Return a job's log, and add it to ``held``."""
-        await self.load_bounds()
-        return await self._hold(job_id, held)
+        table = self.table
+        while (log := table.hold(job_id, held)) is None:
+            # Two loads of one job never overlap, so neither misses a write.
+            async with self._load_locks.setdefault(job_id, asyncio.Lock()):
+                if job_id not in table.logs:
+                    table.loading.add(job_id)
+                    try:
+                        table.logs[job_id] = await self._load(job_id)
+                    finally:
+                        table.loading.remove(job_id)
+        return log
 
-    async def load_bounds(self) -> None:
-        """Read the log that tells which jobs can have records. An append needs it."""
-        if self.table.bounds_log is None:
-            log = await self._hold(BOUNDS_ID, [])
-            if self.table.bounds_log is None:
-                # The cleaner keeps this log, so only a loss leaves a topic without it.
-                partition = self.partition
-                is_new = partition is None or partition["low_offset"] >= partition["high_offset"]
-                self.table.set_bounds(log, is_new or bool(log.entries))
+    async def read_ends(self, peers: Peers | None) -> None:
+        """Learn which jobs are too new for an earlier owner to have had them. Raises Unavailable."""
+        if not (wanted := self.table.searched_topics):
+            return
+        # A deposed leader, or one that has not committed yet, would report too low an end.
+        if peers is not None and not await peers.confirm_leadership(time.monotonic()):
+            raise not_leader_error()
+        for topic_id in list(wanted):
+            if not self._engine.has_all_metadata:
+                raise not_leader_error()
+            wanted.remove(topic_id)
+            name = existing_topic_name(self._engine, topic_id_parse(topic_id) or 0)
+            topic = name and await current_topic(self._engine, self.explainer.partitions, name)
+            for number, partition in enumerate(topic["partitions"]) if topic else ():
+                self.table.set_end(f"{topic_id}-{number}", partition["high_offset"])
 
     def evict_purged(self, job_id: str) -> None:
         """Drop a job's log from memory if the cleaner has purged it, and no request uses it."""
@@ -122,7 +139,7 @@ class StepStore:
         """Like ``commit``, but first rewrite the chains that are too long or about to be purged."""
         table = self.table
         # The cleaner can advance during a rewrite, but a long chain gets only one try.
-        wanted = table.select_rewrites([*logs, table.bounds_log])
+        wanted = table.select_rewrites(logs)
         while wanted:
             for log in wanted:
                 lock = self._rewrite_locks.setdefault(log, asyncio.Lock())
@@ -162,14 +179,14 @@ class StepStore:
             await self._disk.synced(mark)
             if self.table.unsettled_mark == mark:
                 self.table.unsettled_mark = 0
-        if (partition := self.partition) is None:
+        if self._engine.topic_id_and_partitions(self.topic) is None:
+            self.require_owner()
+            self.table.was_empty = True
             return None
         search, lookup_id = self.explainer.search, f"{self.topic}/{job_id}"
         found = await search.find_local(lookup_id, self.topic)
         if not found.records and needs_scan(found, 0):
-            since_ns = partition["oldest_ns"] or 0
-            if job_id != BOUNDS_ID:
-                since_ns = (await self.explainer.inspect_message(job_id)).append_ns
+            since_ns = (await self.explainer.inspect_message(job_id)).append_ns
             found = await complete_search(
                 lambda: search.find_local(lookup_id, self.topic, since_ns)
             )
@@ -178,15 +195,6 @@ class StepStore:
         ]
         self.require_owner()
         return max((one[2] for one in positions if one), default=None)
-
-    async def _hold(self, job_id: str, held: list[StoredLog]) -> StoredLog:
-        while (log := self.table.hold(job_id, held)) is None:
-            # Two loads of one job never overlap, so neither misses a write.
-            async with self._load_locks.setdefault(job_id, asyncio.Lock()):
-                if job_id not in self.table.logs:
-                    loaded = await self._load(job_id)
-                    self.table.logs.setdefault(job_id, loaded)
-        return log
 
     async def _load(self, job_id: str) -> StoredLog:
         log, records = StoredLog(job_id), list[StepRecord]()

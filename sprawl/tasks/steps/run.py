@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 import secrets
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
@@ -290,12 +291,15 @@ class StepRun:
             raise StepError(self._rejection)
 
 
-async def discard_earlier_output(broker: StepBroker, message: LeasedMessage) -> None:
+async def discard_earlier_output(
+    broker: StepBroker, message: LeasedMessage, timeout_s: float
+) -> None:
     """Tell the broker of a run without steps or output, which replaces any unfinished one."""
     request = StepRequest(message.lease.ack_id, message.attempt, secrets.token_hex(8), 0)
-    # The task has succeeded, and a cluster has no steps until its upgrade is finalized.
-    with suppress(SprawlError):
-        await broker.send(message.topic, request)
+    # A cluster has no steps until its upgrade is finalized.
+    with suppress(SprawlError, TimeoutError):
+        async with asyncio.timeout(None if timeout_s == math.inf else timeout_s):
+            await broker.send(message.topic, request)
 
 
 def counted_attempt(attempt: int, progress_attempt: int) -> int:

@@ -83,6 +83,7 @@ export class TaskRouter implements JobPolicy {
     const args = await decodeArguments(name, task.schema, job.text).catch((error: unknown) => {
       throw error instanceof InvalidArguments ? withOutcome(error, "permanent") : error;
     });
+    const startedMs = performance.now();
     let result: unknown;
     try {
       result = await task.run.call(undefined, args, new RunningJob(name, job, getRun, this.queues));
@@ -90,7 +91,10 @@ export class TaskRouter implements JobPolicy {
       await this.#runs.get(job)?.close().catch(() => {});
       throw error;
     }
-    if (lease.wire.redelivered && !this.#runs.has(job)) await getRun().discardEarlierOutput();
+    if (lease.wire.redelivered && !this.#runs.has(job)) {
+      // The task has succeeded, so this must not use up its timeout.
+      await getRun().discardEarlierOutput(task.timeoutMs && Math.max(0, startedMs + task.timeoutMs - performance.now()) / 2);
+    }
     await this.#runs.get(job)?.close();
     // Its work has not started.
     if (typeName(result).endsWith("Generator")) throw new TypeError("a task must not return a generator");

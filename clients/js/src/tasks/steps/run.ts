@@ -119,10 +119,16 @@ export class StepRun {
   }
 
   /** Tells the broker of a run without steps or output, which replaces any unfinished one. */
-  async discardEarlierOutput(): Promise<void> {
+  async discardEarlierOutput(timeoutMs: number | undefined): Promise<void> {
     const request = { attempt: this.job.attempt, attempt_id: this.#attemptId, number: 0, write: [], wait: undefined, after: undefined };
-    // The task has succeeded, and a cluster has no steps until its upgrade is finalized.
-    await this.#connection.send(this.#lease.ackId, request).catch(() => {});
+    const sent = new Condition();
+    let isSent = false;
+    // A cluster has no steps until its upgrade is finalized.
+    void Promise.allSettled([this.#connection.send(this.#lease.ackId, request)]).then(() => {
+      isSent = true;
+      sent.notify();
+    });
+    await sent.waitFor(() => isSent, timeoutMs);
   }
 
   /** Durably stores a step or a cursor. Returns its value as JSON, which for a step is the first one that was stored. */
