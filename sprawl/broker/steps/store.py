@@ -29,7 +29,7 @@ from sprawl.broker.pacing import paced
 from sprawl.broker.peers import Peers
 from sprawl.broker.search.cluster_search import complete_search, needs_scan
 from sprawl.broker.topics.config import CHARGED_TOPICS
-from sprawl.broker.topics.stats import current_topic
+from sprawl.broker.topics.stats import partition_keys
 from sprawl.client._generated_keys import new_key_prefix
 from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -125,9 +125,15 @@ class StepStore:
                 raise not_leader_error()
             wanted.remove(topic_id)
             name = existing_topic_name(self._engine, topic_id_parse(topic_id) or 0)
-            topic = name and await current_topic(self._engine, self.explainer.partitions, name)
-            for number, partition in enumerate(topic["partitions"]) if topic else ():
-                self.table.set_end(f"{topic_id}-{number}", partition["high_offset"])
+            if name is None or (topic := self._engine.topics.get(name)) is None:
+                continue
+            ends = [one["high_offset"] for one in topic["partitions"]]
+            if (partitions := self.explainer.partitions) is not None:
+                keys = partition_keys(topic_id, len(ends))
+                found = await partitions.offsets(keys)
+                ends = [found[key].end for key in keys]
+            for number, end in enumerate(ends):
+                self.table.set_end(f"{topic_id}-{number}", end)
 
     def evict_purged(self, job_id: str) -> None:
         """Drop a job's log from memory if the cleaner has purged it, and no request uses it."""
