@@ -1,7 +1,7 @@
 """The sustained rows: each system's workload and durability."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from bench.applications import brokers, groups, requests, restart
@@ -20,6 +20,7 @@ from bench.sustained import (
     publish,
     tier_move,
 )
+from bench.sustained.memory_disk import on_memory_disk
 from bench.sustained.meter import MIB, ONE_CORE, Load, Run
 from bench.sustained.topic import PARTITIONS
 
@@ -90,6 +91,7 @@ _sprawl_memory_batches = partial(
 )
 _sprawl_singles = partial(publish.sprawl, load=HTTP_SINGLES, retention_bytes=SINGLE_RETENTION_BYTES)
 _SYNCED_BATCHES = Side(partial(_sprawl_produce, durability="disk"), SYNCED)
+_DISK_RATE = Side(partial(disk_rate.synced_writes, size=PRODUCE.size), "fdatasync after each write")
 _GROWING_BATCHES = Side(partial(_sprawl_produce, durability="disk", retention_bytes=None), SYNCED)
 _BACKLOG_READS = {
     "sprawl": partial(backlog.sprawl, fill=PRODUCE),
@@ -104,6 +106,26 @@ def _against_kafka(
         "sprawl": Side(takes["sprawl"], SYNCED, part),
         "kafka": Side(takes["kafka"], PAGE_CACHE, part),
     }
+
+
+def _memory_disk_row(name: str, limit: str, bytes_per_s: int) -> Row:
+    # The disk is much slower while it allocates its memory, which ends once files are recycled.
+    load = replace(PRODUCE, warmup_s=8)
+    sides = {
+        "sprawl": Side(partial(_sprawl_produce, load=load, durability="disk"), SYNCED),
+        "disk": _DISK_RATE,
+        "kafka": Side(partial(_kafka_produce, load=load), PAGE_CACHE, is_optional=True),
+    }
+    return Row(
+        name,
+        f"batches of 100 x 1 KiB, synced, against the rate of a disk in memory, {limit}",
+        {
+            system: replace(
+                side, take=partial(on_memory_disk, take=side.take, bytes_per_s=bytes_per_s)
+            )
+            for system, side in sides.items()
+        },
+    )
 
 
 def _kafka_tool_rows(partitions: int) -> list[Row]:
@@ -203,14 +225,10 @@ ROWS = {
         Row(
             "synced-batch-disk",
             "batches of 100 x 1 KiB, synced, against the disk's synced write rate",
-            {
-                "sprawl": _SYNCED_BATCHES,
-                "disk": Side(
-                    partial(disk_rate.synced_writes, size=PRODUCE.size),
-                    "fdatasync after each write",
-                ),
-            },
+            {"sprawl": _SYNCED_BATCHES, "disk": _DISK_RATE},
         ),
+        _memory_disk_row("synced-batch-slow-disk", "limited to 200 MB/s", 200_000_000),
+        _memory_disk_row("synced-batch-fast-disk", "without a limit", 0),
         Row(
             "growing-batch",
             "batches of 100 x 1 KiB, synced, without retention, against Kafka without fsync",

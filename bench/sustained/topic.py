@@ -14,6 +14,8 @@ PARTITIONS = 6
 EARLIEST, LATEST = -2, -1
 # Longer than the interval at which either broker applies retention.
 RETENTION_INTERVAL_S = 1.5
+# The end of the load generator's message for this error code.
+OFFSET_OUT_OF_RANGE = "Kafka error 1"
 
 
 @dataclass(frozen=True)
@@ -73,13 +75,22 @@ class Topic:
         return Load(f"kafka-fetch --starts {starts} --ends {ends} --messages {sent}", size)
 
     def read_back(self, size: int, sent: int) -> int:
-        """Wait for retention to finish, verify every retained message and return their count."""
-        before, starts = None, self.offsets(EARLIEST)
-        while starts != before:
+        """Verify every retained message, and return their count.
+
+        Retention may still delete messages during the read, which then starts again.
+        """
+        while True:
             time.sleep(RETENTION_INTERVAL_S)
-            before, starts = starts, self.offsets(EARLIEST)
+            starts = self.offsets(EARLIEST)
+            try:
+                count: int = run_load(self.fetch_load(size, sent).command(self.addresses))["total"]
+            except Invalid as error:
+                if not str(error).endswith(OFFSET_OUT_OF_RANGE) or self.offsets(EARLIEST) == starts:
+                    raise
+            else:
+                if self.offsets(EARLIEST) == starts:
+                    break
         retained = sum(self.offsets(LATEST)) - sum(starts)
-        count: int = run_load(self.fetch_load(size, sent).command(self.addresses))["total"]
         if not retained or count != retained:
             raise Invalid(f"read back {count} of {retained} retained messages")
         return count

@@ -209,6 +209,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     # These compare unlike work, or are limited by the hardware.
     without_target = {"synced-single", "http-publish-synced", "cloud-producer"}
+    without_target.add("synced-batch-fast-disk")
     without_target |= {row for row in SUSTAINED_ROWS if row.startswith("commit-")}
     assert set(SUSTAINED_ROWS) - {budget.row for budget in budgets} == without_target
     for budget in budgets:
