@@ -95,6 +95,8 @@ class FileSpace:
         self._is_volatile: Final = is_volatile
         self._clock: Final = clock
         self._requested_ns: int | None = None
+        # The spares whose release is durable. Retention releases many at once, which share a sync.
+        self._synced_spares = frozenset[Path]()
         self._threads: Final = current_threads.get()
         self._stop: Final = self._threads.new_event()
         self._thread: threading.Thread | None = None
@@ -209,8 +211,9 @@ class FileSpace:
         try:
             if spare is not None:
                 spare.rename(new.path)
-                # Otherwise a power failure could leave the new header under the old name.
-                self._sync_folder()
+                # Otherwise a power failure could leave the new header under a log file's name.
+                if spare not in self._synced_spares:
+                    self._sync_folder()
             handle = os.open(new.path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             with os.fdopen(handle, "wb") as file:
                 fields = kind, self._log_id, number, new.salt
@@ -245,7 +248,9 @@ class FileSpace:
 
     def _sync_folder(self) -> None:
         if not self._is_volatile:
+            spares = self.usage.spare_paths()
             sync_folder(self.folder)
+            self._synced_spares = spares
 
 
 def _preallocate_if_space_allows(handle: int, size_bytes: int) -> None:

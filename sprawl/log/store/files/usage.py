@@ -212,6 +212,11 @@ class FileUsage:
         with self._lock:
             self._spares.append(Spare(path, size_bytes, self._clock.monotonic_ns()))
 
+    def spare_paths(self) -> frozenset[Path]:
+        """Return the paths of the spares."""
+        with self._lock:
+            return frozenset(spare.path for spare in self._spares)
+
     def take_spare(self, file_bytes: int) -> Path | None:
         """Take the newest spare of a useful size, which is the most likely to be cached."""
         with self._lock:

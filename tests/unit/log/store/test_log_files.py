@@ -11,6 +11,7 @@ import pytest
 
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import GIB, LOG_FILE_BYTES_MIN, LOG_OPEN_FILES_MAX, LOG_RECLAIM_DELAY_S, MIB
+from sprawl.log.store.files.layout import read_file_header
 from sprawl.log.store.files.space import FileSpace
 from sprawl.log.store.payloads import Cleaned, Corruption, Pruned
 from sprawl.system import portable
@@ -93,6 +94,25 @@ def test_files_are_recycled_while_retention_deletes(busy_log: Log) -> None:
     first = log.store.start_lsn()
     assert log.payloads.read(first, log.end_lsn - first) == b"".join(log.entries)[first:]
     assert corrupt_ranges(log.payloads, first, log.end_lsn) == []
+
+
+def test_files_that_are_released_together_share_the_sync_before_their_reuse(
+    busy_log: Log, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = busy_log
+    log.append(25)
+    log.drop(log.end_lsn)
+    before = {path.stat().st_ino: read_file_header(path) for path in log.space.folder.iterdir()}
+    reused_at_sync: list[int] = []
+
+    def record_sync(folder: Path) -> None:
+        headers = {path.stat().st_ino: read_file_header(path) for path in folder.iterdir()}
+        reused_at_sync.append(sum(headers[inode] != old for inode, old in before.items()))
+
+    monkeypatch.setattr("sprawl.log.store.files.space.sync_folder", record_sync)
+    log.append(15)
+    # One sync precedes the first new header, and one makes each new name durable.
+    assert reused_at_sync == [0, 1, 2, 3]
 
 
 def test_a_log_at_its_limit_keeps_the_files_that_it_releases(busy_log: Log) -> None:
