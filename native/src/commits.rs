@@ -7,6 +7,7 @@ use crate::journal::CommitWriter;
 use crate::slice::Slice;
 use crate::state::{EngineState, locked};
 use crate::wakeup_pipe::WakeupPipe;
+use crate::write_ahead::WriteAhead;
 use pyo3::prelude::*;
 use sprawl_core::log::GroupCommit;
 use std::io::Error;
@@ -151,7 +152,12 @@ pub fn follow(
     timeout_s: f64,
 ) -> PyResult<Option<PyUnwritten>> {
     let until = Instant::now() + Duration::from_secs_f64(timeout_s);
-    let unwritten = py.detach(|| write_commits(engine, writer, signal, bytes_max, until))?;
+    let unwritten = py.detach(|| {
+        std::thread::scope(|scope| {
+            let ahead = WriteAhead::new(scope, engine, writer.extents(), bytes_max);
+            write_commits(engine, writer, ahead, signal, bytes_max, until)
+        })
+    })?;
     Ok(unwritten.map(|(commit, error)| {
         let slices = commit.slices.into_iter().map(|inner| Slice { inner }).collect();
         let error = error.map(|error| (error.raw_os_error().unwrap_or(0), error.to_string()));
@@ -162,6 +168,7 @@ pub fn follow(
 fn write_commits(
     engine: &EngineState,
     writer: &CommitWriter,
+    mut ahead: WriteAhead<'_, '_>,
     signal: &CommitSignal,
     bytes_max: u64,
     until: Instant,
@@ -179,6 +186,7 @@ fn write_commits(
             break;
         };
         let began = Instant::now();
+        ahead.schedule(&commit);
         let parts: Vec<&[u8]> = commit.slices.iter().map(|slice| &**slice).collect();
         match writer.put(commit.first_lsn, &parts) {
             Ok(true) => signal.report(&commit, began.elapsed())?,

@@ -158,6 +158,11 @@ impl CommitWriter {
 }
 
 impl CommitWriter {
+    /// Returns the writer of the log files.
+    pub fn extents(&self) -> &ExtentWriter {
+        self.extents.get()
+    }
+
     /// Makes the log bytes `parts` durable. Returns false if they need a log file and there is none.
     pub fn put(&self, lsn: u64, parts: &[&[u8]]) -> Result<bool, Error> {
         let length: usize = parts.iter().map(|part| part.len()).sum();

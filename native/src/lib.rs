@@ -48,6 +48,7 @@ mod subscription;
 mod transaction_checkpoint;
 mod ttl_index;
 mod wakeup_pipe;
+mod write_ahead;
 
 #[pymodule(gil_used = false)]
 mod _native {

@@ -1,4 +1,4 @@
-/* A preloaded library that makes file I/O report success without doing its work.
+/* A preloaded library that delays file I/O, or makes it report success without doing its work.
  *
  * IO_SHIM_FAULT selects the fault, and IO_SHIM_PATH is an fnmatch pattern for the files that it
  * applies to. See io_shim.py.
@@ -18,6 +18,7 @@
 /* The journal's record header ends with the number of log bytes, at this offset. */
 #define JOURNAL_LENGTH_AT 24
 #define PAGE_BYTES 4096
+#define SLOW_SYNC_US 200000
 /* A prime, so that the skipped writes do not hit the same offsets of every file. */
 #define SKIPPED_WRITE_INTERVAL 17
 
@@ -36,6 +37,7 @@ static bool has_fault(int fd, const char *fault) {
 
 static int sync_file(long call, int fd) {
     if (has_fault(fd, "skip-sync")) return 0;
+    if (has_fault(fd, "slow-sync")) usleep(SLOW_SYNC_US);
     int result = syscall(call, fd);
     return result < 0 && has_fault(fd, "ignore-sync-error") ? 0 : result;
 }

@@ -22,6 +22,7 @@ class IoFault(NamedTuple):
 
     action: Literal[
         "skip-sync",
+        "slow-sync",
         "ignore-sync-error",
         "skip-some-writes",
         "skip-end-marker",

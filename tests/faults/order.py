@@ -12,6 +12,9 @@ full, because the trace does not show which event belongs to which request.
 A message also moves: from the journal to a log file, and from there to a rewritten file. Its old
 copy may be overwritten, unlinked or recycled only after the new one is durable.
 
+Recovery takes an extent's header as proof that the previous extent is durable, so a header may be
+written only after the previous one is synced.
+
 strace orders lines across threads, so line numbers serve as timestamps.
 """
 
@@ -34,6 +37,7 @@ _AIO_WRITE: Final = re.compile(
 )
 _AIO_RESULT: Final = re.compile(r"\bres=(-?\d+)")
 _QUOTED: Final = re.compile(r'"([^"]*)"')
+_EXTENT_HEADER: Final = re.compile(r'^[^"]*"SPLX')
 # Starts with a letter, because a digit would merge with a preceding octal escape.
 _MARK: Final = re.compile(r"(m\d+-\d+-\d+) [0-9a-f]{8}")
 _ANSWERED: Final = re.compile(r'\\"id\\":\\"([a-z2-7]{13}-\d+-\d+)\\"')
@@ -57,11 +61,15 @@ class Order:
     ``early`` lists messages that were sent before they were durable, and ``exposed`` those whose
     only durable copy was destroyed during a move. ``new_files`` were created or renamed, and then
     received messages. ``async_count`` counts the messages in completed asynchronous writes.
+    ``early_headers`` are the files and offsets of extents whose header was written too early, and
+    ``written_ahead_count`` counts the extents whose data was submitted before their header.
     """
 
     checked_count: int = 0
     syncs_count: int = 0
     async_count: int = 0
+    written_ahead_count: int = 0
+    early_headers: list[tuple[str, int]] = field(default_factory=list)
     unseen: set[str] = field(default_factory=set)
     early: list[str] = field(default_factory=list)
     exposed: list[str] = field(default_factory=list)
@@ -150,6 +158,7 @@ class _Trace:
         self._aio_contexts: Final[dict[str, _AioContext]] = {}
         # Messages that have no copy left. Retention may delete one, but then never writes it again.
         self._destroyed: Final[set[str]] = set()
+        self._unsynced_header: tuple[str, int] | None = None
 
     def check_response(self, text: str) -> None:
         """Check that the messages in a response are durable, counting each once."""
@@ -180,6 +189,8 @@ class _Trace:
                 # Once a rewritten file has its name, LMDB may stop referring to the old copies.
                 self.order.exposed += sorted(new.written)
             return call
+        if _EXTENT_HEADER.match(call.text) and (offset := _offset_of(call)) is not None:
+            self._begin_header(call.path, offset)
         file = self._files.get(call.path)
         if file is None:
             names = (path for path in self._files if path.rpartition("/")[0] == call.path)
@@ -214,6 +225,15 @@ class _Trace:
             file.is_new, file.is_name_durable = True, False
             self._files[paths[-1]] = file
 
+    def _begin_header(self, path: str, offset: int) -> None:
+        # Recovery does not search the files that a rewrite has written.
+        if path.endswith(_SPARE_SUFFIX):
+            return
+        if self._unsynced_header not in (None, (path, offset)):
+            self.order.early_headers.append((path, offset))
+        self._unsynced_header = path, offset
+        self.order.written_ahead_count += any(one.writes for one in self._aio_contexts.values())
+
     def _end_async_writes(self, context: _AioContext) -> None:
         if sorted(context.results) == sorted(size for _, size in context.writes):
             for write, _ in context.writes:
@@ -222,6 +242,8 @@ class _Trace:
 
     def _end_sync(self, call: _Call) -> None:
         self.order.syncs_count += 1
+        if self._unsynced_header is not None and self._unsynced_header[0] == call.path:
+            self._unsynced_header = None
         if (file := self._files.get(call.path)) is not None:
             file.written -= call.covered
             (file.synced if file.has_mark else file.stored).update(call.covered)

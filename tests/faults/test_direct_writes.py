@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 
 from tests.faults.churn import VOLUME_BYTES
-from tests.faults.faults import DiskFull, PowerCut, SyscallError
+from tests.faults.faults import DiskFull, Kill9, PowerCut, SyscallError
 from tests.faults.harness import FORM, Harness, per_form
 from tests.faults.stored_log import traced_paths
 from tests.faults.workload import Workload
+from tests.faults.write_ahead import begin_writing_ahead, wait_for_write_ahead
 from tests.support.system.volume import Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
@@ -44,6 +45,40 @@ def test_a_power_cut_loses_no_direct_write(tmp_path: Path, seed: int) -> None:
             with PowerCut(harness.history, volume).active(harness.node):
                 harness.node.start()
         verify(harness, workload)
+
+
+@pytest.mark.P1
+@pytest.mark.needs("power-cut")
+@pytest.mark.skipif(FORM == "test", reason="a longer form")
+def test_a_power_cut_while_two_commits_are_in_flight_loses_nothing(
+    tmp_path: Path, seed: int
+) -> None:
+    with (
+        Volume(tmp_path / "volume", 1 << 30) as volume,
+        Harness(tmp_path, volume.path / "data", seed) as harness,
+    ):
+        workload = begin_writing_ahead(harness)
+        for _ in range(per_form(0, 2, 10)):
+            wait_for_write_ahead(harness, workload)
+            with PowerCut(harness.history, volume).active(harness.node):
+                harness.node.start()
+        verify(harness, workload)
+
+
+@pytest.mark.P5
+@pytest.mark.needs("strace")
+def test_a_sync_that_finds_the_disk_full_is_retried_after_a_write_ahead(harness: Harness) -> None:
+    workload, trace = begin_writing_ahead(harness), harness.folder / "trace"
+    paths = traced_paths(harness.directory, only_log_files=True)
+    with SyscallError(harness.history, trace, "fdatasync", "ENOSPC", "2", paths).active(
+        harness.node
+    ):
+        workload.wait_until(lambda: "INJECTED" in trace.read_text())
+    workload.wait_for(8)
+    # The restart reads from the files what the node had in memory.
+    with Kill9(harness.history).active(harness.node):
+        harness.node.start()
+    verify(harness, workload)
 
 
 @pytest.mark.D1

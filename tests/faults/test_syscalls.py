@@ -14,6 +14,7 @@ from tests.faults.harness import LEVEL, Harness, note_result, per_form
 from tests.faults.history import now, read_events
 from tests.faults.order import Order, check_order, dsync_files
 from tests.faults.stored_log import traced_paths
+from tests.faults.write_ahead import begin_writing_ahead
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("strace")]
 _EXIT_S = 60
@@ -136,6 +137,20 @@ def test_acks_wait_for_direct_writes_and_their_sync(harness: Harness) -> None:
     trace_direct_writes(harness)
 
 
+@pytest.mark.P6
+def test_a_commit_that_is_written_ahead_gets_its_header_after_the_previous_sync(
+    harness: Harness,
+) -> None:
+    workload = begin_writing_ahead(harness)
+
+    def run() -> None:
+        workload.wait_for(20)
+        workload.stop()
+
+    order = _trace(harness, run)
+    assert order.checked_count >= 10 and order.written_ahead_count and not order.unseen, order
+
+
 def trace_direct_writes(harness: Harness) -> None:
     """Trace commits that are large enough to start with an asynchronous write."""
     harness.node.program = "direct-writes"
@@ -187,6 +202,7 @@ def _trace(harness: Harness, run: Callable[[], None]) -> Order:
     print(f"{order.checked_count} answers, {order.syncs_count} syncs, {len(order.unseen)} unseen")  # noqa: T201
     assert not order.early, f"{len(order.early)} left early: {order.early[:10]}"
     assert not order.exposed, f"{len(order.exposed)} had no durable copy: {order.exposed[:10]}"
+    assert not order.early_headers, f"headers before the previous sync: {order.early_headers[:10]}"
     return order
 
 

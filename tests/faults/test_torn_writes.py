@@ -1,5 +1,7 @@
 """Row P1 at sector level: any subset of an extent's sectors may reach the disk.
 
+So may any sectors of the next extent, except those of its header.
+
 A loop device cannot tear a write like that, so these tests assemble the files that such a power
 failure leaves, and recover them in this process.
 """
@@ -124,11 +126,24 @@ class LastExtent:
         if draw.random() < 0.3:
             # The file's new size did not reach the disk either.
             content = content[: max(extent.offset, len(content.rstrip(b"\0")))]
+        elif draw.random() < 0.5:
+            content += self._next_extent_without_header()
         case = self._folder / "case"
         shutil.rmtree(case, ignore_errors=True)
         copy_tree(base, case)
         (case / self._name).write_bytes(content)
         return case
+
+    def _next_extent_without_header(self) -> bytes:
+        """Return some sectors of the commit that the node wrote ahead during this extent's sync."""
+        header, extent = FileHeader.parse(self._content), self.extent
+        assert header is not None
+        whole = encode_append(header, extent.end_offset, extent.end_lsn, entries(1 << 25, 60))
+        share = self._draw.choice([0.5, 1])
+        return bytes(PAGE_BYTES) + b"".join(
+            whole[at:][:_SECTOR_BYTES] if self._draw.random() < share else bytes(_SECTOR_BYTES)
+            for at in range(PAGE_BYTES, len(whole), _SECTOR_BYTES)
+        )
 
     def _stale_pages(self) -> bytes:
         """Return what the same commits left here before the file was recycled."""

@@ -184,6 +184,8 @@ def order_of(*calls: str, dsync: dict[int, str] | None = None) -> str:
         return "unsent"
     if order.exposed:
         return "exposed"
+    if order.early_headers:
+        return "early header"
     return "early" if order.early else "unseen" if order.unseen else "durable"
 
 
@@ -303,6 +305,29 @@ def test_an_asynchronous_write_must_complete_before_its_sync(
     calls: tuple[str, ...], verdict: str
 ) -> None:
     assert order_of(*calls) == verdict
+
+
+HEADER = f'pwritev({DATA}, [{{iov_base="SPLX", iov_len=4096}}], 1, 4096) = 4096'
+NEXT_HEADER = HEADER.replace("1, 4096)", "1, 12288)")
+SYNC_BEGIN = f"2 1.0 fdatasync({DATA} <unfinished ...>"
+SYNC_END = "2 1.0 <... fdatasync resumed>) = 0"
+
+
+@pytest.mark.parametrize(
+    ("calls", "verdict"),
+    [
+        ((SYNC, NEXT_HEADER), "durable"),
+        ((HEADER, SYNC), "durable"),
+        ((SYNC_BEGIN, SUBMIT.replace("8192", "16384"), SYNC_END, NEXT_HEADER), "durable"),
+        ((NEXT_HEADER, SYNC), "early header"),
+        ((SYNC_BEGIN, NEXT_HEADER, SYNC_END), "early header"),
+        ((SUBMIT.replace('buf="', 'buf="SPLX').replace("8192", "12288"), SYNC), "early header"),
+    ],
+)
+def test_an_extent_header_must_wait_for_the_previous_sync(
+    calls: tuple[str, ...], verdict: str
+) -> None:
+    assert order_of(HEADER, WRITE, *calls, SENT) == verdict
 
 
 def test_every_bug_can_be_injected() -> None:

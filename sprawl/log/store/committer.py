@@ -3,7 +3,8 @@
 The commit thread takes whole ticks (the appends of one event loop iteration) from a source, which
 normally writes them in native code (``wait_for_commit``). ``on_durable`` is called in log order, and
 only after the sync. After ``on_failed`` no callback runs, and the failed commit has not been reported
-durable.
+durable. While a large commit is being synced, a native thread may already write the data of the next one
+(``native/src/write_ahead.rs``). Commits still become durable one at a time.
 
 The task thread runs all LMDB transactions, such as index writes, so that no commit waits for one.
 Tasks run in the order of their submission, but are not ordered with commits. A task that depends on an

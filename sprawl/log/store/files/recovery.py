@@ -1,7 +1,8 @@
 """Reconcile the log files with the extents in LMDB, at startup and after corruption.
 
-An extent is written only after the previous one is synced, so a later header proves an earlier
-extent. Only the last one can be torn. See docs/design/storage.md.
+An extent's header is written only after the previous extent is synced, so a later header proves an
+earlier extent. Only the last one can be torn. It may be followed by the data of one more extent, which
+is ignored because it has no header. See docs/design/storage.md.
 """
 
 import logging

@@ -81,6 +81,8 @@ pub(super) struct CommitProgress {
     is_awaited: bool,
     /// Number and end LSN of each finished tick that the commit thread has not taken.
     ended: VecDeque<(u64, u64)>,
+    /// The last tick of the next commit, once [`DiskTier::plan_commit`] has chosen it.
+    planned_tick: Option<u64>,
     taken_lsn: u64,
     synced_lsn: u64,
     synced_mark: u64,
@@ -110,6 +112,7 @@ impl CommitProgress {
             is_used: false,
             is_awaited: false,
             ended: VecDeque::new(),
+            planned_tick: None,
             taken_lsn: first_lsn,
             synced_lsn: first_lsn,
             synced_mark: 0,
@@ -124,6 +127,16 @@ impl CommitProgress {
 
             internal_offsets: [(); 3].map(|()| vec![0; SLOTS_COUNT].into_boxed_slice()),
         }
+    }
+
+    fn next_commit(&self, bytes_max: u64, memory: &MemoryTier) -> Option<GroupCommit> {
+        let first_lsn = self.taken_lsn;
+        let count = self.ended.partition_point(|&(tick, lsn)| match self.planned_tick {
+            Some(planned) => tick <= planned,
+            None => lsn - first_lsn <= bytes_max,
+        });
+        let &(mark, end_lsn) = self.ended.get(count.saturating_sub(1))?;
+        Some(GroupCommit { first_lsn, end_lsn, mark, slices: memory.ring().range(first_lsn, end_lsn) })
     }
 
     /// Chunks that end here or before may leave the ring.
@@ -301,13 +314,25 @@ impl DiskTier {
     /// Returns `None` if there are none.
     pub fn take_commit(&mut self, bytes_max: u64, memory: &MemoryTier) -> Option<GroupCommit> {
         let commits = self.commits.as_mut()?;
-        let first_lsn = commits.taken_lsn;
-        let (mut mark, mut end_lsn) = commits.ended.pop_front()?;
-        while let Some(next) = commits.ended.pop_front_if(|(_, lsn)| *lsn - first_lsn <= bytes_max) {
-            (mark, end_lsn) = next;
-        }
-        commits.taken_lsn = end_lsn;
-        Some(GroupCommit { first_lsn, end_lsn, mark, slices: memory.ring().range(first_lsn, end_lsn) })
+        let commit = commits.next_commit(bytes_max, memory)?;
+        while commits.ended.pop_front_if(|(tick, _)| *tick <= commit.mark).is_some() {}
+        (commits.taken_lsn, commits.planned_tick) = (commit.end_lsn, None);
+        Some(commit)
+    }
+
+    /// Returns the next commit without taking it, if it starts at `lsn` and its size is at least
+    /// `bytes_min`. [`DiskTier::take_commit`] then returns the same one, even if more ticks have ended.
+    pub fn plan_commit(
+        &mut self,
+        lsn: u64,
+        bytes_min: u64,
+        bytes_max: u64,
+        memory: &MemoryTier,
+    ) -> Option<GroupCommit> {
+        let commits = self.commits.as_mut().filter(|commits| commits.taken_lsn == lsn)?;
+        let commit = commits.next_commit(bytes_max, memory).filter(|next| next.end_lsn - lsn >= bytes_min)?;
+        commits.planned_tick = Some(commit.mark);
+        Some(commit)
     }
 
     /// Ends the open tick, if it was used, at LSN `head` and with `records` records appended so far.

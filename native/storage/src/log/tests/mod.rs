@@ -830,6 +830,33 @@ fn start_offset_stays_zero_if_the_first_batch_is_corrupt() {
 }
 
 #[test]
+fn a_planned_commit_is_taken_without_later_ticks() {
+    let setup = Setup { disk_lsn: Some(0), ..log().storage.setup };
+    let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
+    let tick = |log: &mut Log| {
+        let topic = log.topic_to_publish(b"t", 0).unwrap();
+        let record = NewRecord { value: b"v", ..NewRecord::default() };
+        log.publish(topic, &record, &Options::default(), 0).unwrap();
+        log.finish_auto_create(topic, 0);
+        log.storage.disk.mark();
+        log.end_tick(0);
+        log.storage.memory.ring().head_lsn()
+    };
+    let plan = |log: &mut Log, lsn, bytes_min| {
+        log.storage.disk.plan_commit(lsn, bytes_min, 1 << 20, &log.storage.memory).map(|next| next.end_lsn)
+    };
+    let take = |log: &mut Log| log.storage.disk.take_commit(1 << 20, &log.storage.memory).unwrap().end_lsn;
+    tick(&mut log);
+    let planned_lsn = tick(&mut log);
+    assert_eq!(plan(&mut log, 1, 0), None, "it starts elsewhere");
+    assert_eq!(plan(&mut log, 0, planned_lsn + 1), None, "it is too small");
+    assert_eq!(plan(&mut log, 0, planned_lsn), Some(planned_lsn));
+    tick(&mut log);
+    let end_lsn = tick(&mut log);
+    assert_eq!((take(&mut log), take(&mut log)), (planned_lsn, end_lsn));
+}
+
+#[test]
 fn auto_created_topic_is_logged_only_if_the_publish_succeeds() {
     let setup = Setup { disk_lsn: Some(0), ..log().storage.setup };
     let mut log = Log::new(setup, Arc::new(SlotTable::single("n", 1).unwrap()));
