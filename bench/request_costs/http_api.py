@@ -26,7 +26,7 @@ from sprawl.edge.request.endpoint import Endpoint
 
 
 class Request(NamedTuple):
-    """What differs from an endpoint's default case. ``until`` ends an endless response."""
+    """The differences from the default case of an endpoint. ``until`` ends an endless response."""
 
     path: Mapping[str, str] = {}
     body: Any = None
