@@ -12,7 +12,7 @@ def test_each_http_case_names_an_endpoint():
 
 
 @pytest.mark.long
-@pytest.mark.needs("javascript_client")
+@pytest.mark.needs("javascript-client")
 @pytest.mark.parametrize("interface", INTERFACES)
 def test_every_request_succeeds(interface, capsys):
     status = main(["--interface", interface, "--repeats", "1"])
