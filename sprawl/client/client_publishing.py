@@ -64,7 +64,7 @@ class PublishingMethods(ClientBase):
             headers: Application headers.
             content_type: Media type of the payload.
             ttl_s: Time to live. None or 0 uses the topic's default.
-            delay_s: Time until subscriptions get the message, which then ignores key order.
+            delay_s: Time until subscriptions get the message. Key order applies from then on.
             at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             durability: ``memory``, ``disk``, ``quorum`` or ``quorum-disk``. None uses the default.
             idempotency_key: Deduplicates the message within the topic's deduplication window.

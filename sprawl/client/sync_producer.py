@@ -165,7 +165,7 @@ class Producer:
             headers: Application headers.
             content_type: Media type of the payload.
             ttl_s: Time to live. None or 0 uses the topic's default.
-            delay_s: Time until subscriptions get the message, which then ignores key order.
+            delay_s: Time until subscriptions get the message. Key order applies from then on.
             at: When they get it instead: a datetime with a time zone, or RFC 3339 text.
             idempotency_key: Deduplicates the message within the topic's deduplication window.
             tombstone: Send a null value, which deletes ``key`` from a compacted topic.
