@@ -47,7 +47,8 @@ def settings() -> str:
     rows = []
     for row in TABLE.values():
         low = "" if row.low is None else f"≥ {row.low:.16g}"
-        high = "" if row.high is None else f"≤ {row.high:.16g}"
+        # A higher bound only prevents an overflow, and would be printed with an exponent.
+        high = "" if row.high is None or row.high >= 1e16 else f"≤ {row.high:.16g}"
         span = f"{row.low:.16g} to {row.high:.16g}" if low and high else low or high
         notes = [row.help, "reloaded on SIGHUP" if row.reloadable else ""]
         notes += ["ignored in a rehearsal"] * (row.rehearsal == "ignored")
