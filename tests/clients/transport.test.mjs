@@ -5,6 +5,8 @@ import * as http from "node:http";
 import * as net from "node:net";
 import { test } from "node:test";
 
+import { ConnectionPool } from "../../clients/js/dist/http/connection-pool.js";
+import { tunnelDialer } from "../../clients/js/dist/http/dialers.js";
 import { ResponseParser } from "../../clients/js/dist/http/response-parser.js";
 import { NodeTransport } from "../../clients/js/dist/node-transport.js";
 
@@ -109,6 +111,19 @@ test("a request that cannot be resent avoids a connection that was closed just b
   await send();
   sockets[0].destroy();
   assert.equal((await send()).status, 200);
+});
+
+test("a tunnel that is rejected or never opens fails its request, without the proxy's password", async (context) => {
+  for (const [response, timeoutMs, message] of [["HTTP/1.1 407 No\r\n\r\n", 60_000, /status 407/], ["", 50, /no response/]]) {
+    const proxy = respondWith(response);
+    await serve(context, proxy);
+    const { port } = proxy.address();
+    const url = new URL(`https://127.0.0.1:${port}`);
+    const pool = new ConnectionPool(tunnelDialer(url, () => undefined, new URL(`http://me:s3cr3t@127.0.0.1:${port}`)));
+    const error = await pool.send({ method: "GET", url: url.href, headers: {}, timeoutMs }, url).catch((cause) => cause);
+    assert.match(error.message, message);
+    assert.doesNotMatch(error.message, /s3cr3t/);
+  }
 });
 
 test("a timeout, an abort and a close each end a silent request and its connection", async (context) => {

@@ -30,13 +30,13 @@ export class EnvironmentProxy {
     return isUsed;
   }
 
-  /** Returns the `proxyEnv` option of an agent. The error omits the URL, which may have a password. */
-  agentVariables(): NodeJS.ProcessEnv {
+  /** Returns the proxy's URL. The error omits it, because it may have a password. */
+  parseUrl(): URL {
     if (!/^https?:$/.test(URL.parse(this.#url)?.protocol ?? "")) {
       const form = "http://[user:password@]host:port";
       throw invalid(`HTTPS_PROXY is not a URL of the form ${form}; correct it, or add the nodes to NO_PROXY`);
     }
-    return { https_proxy: this.#url };
+    return new URL(this.#url);
   }
 }
 

@@ -55,7 +55,7 @@ export class NodeTransport implements Transport {
   #dialerFor(url: URL): Dialer {
     if (url.protocol !== "https:") return plainDialer(url);
     if (!this.usesProxy(url.href)) return tlsDialer(url, this.#currentContext);
-    return tunnelDialer(url, this.#currentContext, this.#proxy.agentVariables());
+    return tunnelDialer(url, this.#currentContext, this.#proxy.parseUrl());
   }
 }
 

@@ -8,10 +8,10 @@ import { ResponseParser } from "./response-parser.js";
 export type Request = HttpRequest | BinaryHttpRequest;
 
 /**
- * Starts to connect, and returns the socket to destroy in order to give up. It calls `done` once with
- * the socket that accepts requests. Unless that reports an error, it may do so before it returns.
+ * Starts to connect, and returns the object to destroy in order to give up. It calls `done` with the
+ * socket that accepts requests, possibly before it returns, or later with an error.
  */
-export type Dialer = (done: (error: Error | null, socket: Socket) => void) => Socket;
+export type Dialer = (done: (result: Socket | Error) => void) => { destroy(): void };
 
 /** A request in progress. */
 interface Exchange {
@@ -44,14 +44,14 @@ export class Connection {
   /** The `performance.now()` until which an idle connection can be reused. */
   reusableUntilMs = 0;
   readonly #onClose: (connection: Connection) => void;
-  readonly #dialed: Socket;
+  readonly #dialed: ReturnType<Dialer>;
   #socket?: Socket;
   #exchange?: Exchange;
   #isClosed = false;
 
   constructor(dial: Dialer, onClose: (connection: Connection) => void) {
     this.#onClose = onClose;
-    this.#dialed = dial((error, socket) => this.#attach(error, socket));
+    this.#dialed = dial((result) => ("write" in result ? this.#attach(result) : this.close(result)));
   }
 
   /** Whether a request has been sent, and the head of its response has not arrived. */
@@ -76,11 +76,10 @@ export class Connection {
     if (this.#exchange) this.#end(error ?? closedEarly());
   }
 
-  #attach(error: Error | null, socket: Socket): void {
+  #attach(socket: Socket): void {
     socket.on("error", (cause) => this.close(cause));
     if (this.#isClosed) return void socket.destroy();
     this.#socket = socket;
-    if (error) return this.close(error);
     socket.on("data", (data: Buffer) => this.#receive(data));
     socket.on("end", () => this.#receive(undefined));
     socket.on("close", () => this.close());
