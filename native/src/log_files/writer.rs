@@ -284,7 +284,7 @@ impl ExtentWriter {
             }
             return Err(error);
         }
-        let sync_time = began.elapsed() - write_time;
+        let sync_time = began.elapsed().saturating_sub(write_time);
         *locked(&self.mid_sync_s_per_byte) = (is_direct && sync_time >= OVERLAPPED_SYNC_MIN)
             .then(|| (write_time + sync_time / 2).as_secs_f64() / extent.file_len() as f64);
         locked(&self.unstored).push(extent.encode());
