@@ -10,11 +10,33 @@ import pytest
 from bench.peers.measure import Invalid, Sample
 from bench.soak import sequence, verdict
 from bench.soak.ledger import Ledger
-from bench.sustained import checks, payload, plot, report
+from bench.sustained import checks, payload, plot, report, topic
 from bench.sustained.meter import Run
 from bench.sustained.probe import Intervals
 from bench.sustained.rows import Row, Side
 from bench.sustained.runner import Runner
+
+
+@pytest.mark.parametrize("deleted", [4, 0])
+def test_a_failed_read_back_is_repeated_only_if_retention_has_deleted_messages(
+    monkeypatch: pytest.MonkeyPatch, deleted: int
+) -> None:
+    offsets, failures = {topic.EARLIEST: [0], topic.LATEST: [10]}, [deleted]
+
+    def fetch(_command: object) -> Sample:
+        if failures:
+            offsets[topic.EARLIEST] = [failures.pop()]
+            raise Invalid("sprawl-load: Fetch failed with Kafka error 1")
+        return {"total": 10 - deleted}
+
+    monkeypatch.setattr(topic, "RETENTION_INTERVAL_S", 0)
+    monkeypatch.setattr(topic, "run_load", fetch)
+    monkeypatch.setattr(topic.Topic, "offsets", lambda _, timestamp: offsets[timestamp])
+    if deleted:
+        assert topic.Topic((9092,)).read_back(128, 10) == 6
+    else:
+        with pytest.raises(Invalid, match="Kafka error 1"):
+            topic.Topic((9092,)).read_back(128, 10)
 
 
 @pytest.mark.parametrize("size", [128, 1024])
