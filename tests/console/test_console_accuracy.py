@@ -237,6 +237,14 @@ def test_a_binary_key_is_paused_listed_and_resumed(page, node, api, produce):
     page.expect("No key is paused")
 
 
+def test_a_delayed_job_that_is_due_names_its_paused_key(page, node, api):
+    api.ok("PUT", "subscriptions/deferred", topics=["deferred"])
+    api.ok("PATCH", "subscriptions/deferred/keys", key="acme", paused=True)
+    (receipt,) = api.publish("deferred", [{"payload": "x", "key": "acme", "delay_s": 0.1}])
+    page.open(node, f"messages/{receipt['id']}")
+    page.expect("Its key is paused", ".job .facts")
+
+
 def test_every_form_reads_keys_and_headers_alike(page, node, api, produce):
     api.ok("PUT", "topics/notation")
     produce("notation", ["binary"], headers=[("ns:name", b"\xff\x00")])

@@ -10,19 +10,16 @@ changes.
 import asyncio
 from collections.abc import Sequence
 from itertools import zip_longest
-from typing import Final
 
 from sprawl._native import Page
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.explain.message_state import with_key_limits
 from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.messages import ListMessages, MessagePage
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.limits import MESSAGE_LIST_SCAN_S
-
-_WAITING_STATES: Final = frozenset({"unread", "turn", "ready"})
-_KEY_STATES: Final = frozenset({"key_paused", "key_limit", "key_rate"})
 
 
 async def list_messages(
@@ -55,7 +52,9 @@ async def list_local_messages(
         live.expire_leases()
         left = request.limit - len(records)
         step = native.list_messages(wanted, start, left, page, live.now_ns())
-        records += (_with_key_state(live, one) for one in step.records)
+        records += (
+            one._replace(state=with_key_limits(live, one.state, one.key)) for one in step.records
+        )
         previews += step.previews
         ids += step.ids
         tasks += step.tasks
@@ -74,15 +73,6 @@ async def list_local_messages(
             await asyncio.sleep(0)
         else:
             page = await disk.page(step.want)
-
-
-def _with_key_state(live: LiveSubscription, record: ListedRecord) -> ListedRecord:
-    """Name the pause or the limit of a waiting record's key, as the explanation of one message does."""
-    state, native = record.state, live.native
-    if record.key is None or state.name not in _WAITING_STATES:
-        return record
-    found = native.message_state(state.position, record.key, None, live.now_ns())
-    return record._replace(state=found[0]) if found and found[0].name in _KEY_STATES else record
 
 
 def _merge_pages(pages: Sequence[MessagePage], limit: int) -> MessagePage:

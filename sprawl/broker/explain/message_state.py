@@ -21,6 +21,8 @@ from sprawl.errors import Expired, NotFound
 # Each pause is longer than the last by this time. They add up to half a second.
 _HISTORY_POLL_S: Final = 0.001
 _HISTORY_POLLS_MAX: Final = 32
+_WAITING_STATES: Final = frozenset({"unread", "turn", "ready"})
+_KEY_STATES: Final = frozenset({"key_paused", "key_limit", "key_rate"})
 NO_RECORD: Final = MessageState("missing", detail="the offset has no record")
 """The state of an offset for which a retry would find no message either."""
 
@@ -148,6 +150,11 @@ async def state_of(
     if (result := look_up(request.offset, found.stored["due_ns"])) is None:
         return MessageState("missing")
     native, unreplayed = result
+    if key is None and (limited := found.stored["key"]) is not None:
+        # The key of a delayed message does not order it, but its pause and limits apply.
+        native = with_key_limits(
+            live, native, limited.encode() if isinstance(limited, str) else limited
+        )
     name, until_ns, blocker = native.name, native.until_ns, native.blocker
     if (header := _missing_header(live, found)) is not None:
         return MessageState("filtered", detail=header)
@@ -171,6 +178,14 @@ async def state_of(
         progress=live.job_progress(native.position),
         leased_ns=native.leased_ns,
     )
+
+
+def with_key_limits(live: LiveSubscription, state: RecordState, key: bytes | None) -> RecordState:
+    """Return the state of a record, which names the pause or the limit of its key if it waits for that."""
+    if key is None or state.name not in _WAITING_STATES:
+        return state
+    found = live.native.message_state(state.position, key, None, live.now_ns())
+    return found[0] if found and found[0].name in _KEY_STATES else state
 
 
 def _missing_header(live: LiveSubscription, found: FoundMessage) -> str | None:
