@@ -6,6 +6,10 @@ the shared object and SBOM from its wheel. Every installation method uses this h
 ``SPRAWL_BUILD_PROFILE`` selects the cargo profile (default ``release``). ``SPRAWL_NATIVE_PREBUILT``
 names a shared object to use instead of building one. ``SPRAWL_ANNOTATE`` enables Cython's HTML
 reports. ``SPRAWL_MATURIN_ARGS`` adds options to ``maturin build``. ``CARGO_TARGET_DIR`` is honored.
+
+maturin alone cannot build Cython, and the editable installs of setuptools-rust default to debug
+builds. With a separate distribution for the extension, a checkout could not be installed without an
+index. The wheel does not use abi3, in which Cython calls with memoryviews are slower.
 """
 
 import os

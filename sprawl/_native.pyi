@@ -877,7 +877,7 @@ class Replicas:
     """The replication state machine of an engine's log. The caller chooses the peer numbers.
 
     Install a slot table in the engine before assigning roles at its epochs. Messages are described
-    in docs/design/replication.md.
+    in docs/design/protocols.md.
     """
 
     copies: int

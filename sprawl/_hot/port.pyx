@@ -3,6 +3,11 @@
 
 A tick is one iteration of the event loop. All of its publishes are sealed together, and then the
 waiting readers are woken. With many concurrent publishers, a tick may span several iterations.
+
+A small commit costs as much CPU time as many publishes, on every replica. If the next commit
+started as soon as the last one ended, it would miss the clients that have just got their responses,
+and they would split into alternating groups. A tick that has another leader's entries is never kept
+open, so two leaders do not wait for each other.
 """
 
 from sprawl._hot.callbacks cimport ConnectionCallbacks, ReadCallbacks

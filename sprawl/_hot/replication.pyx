@@ -2,7 +2,7 @@
 """Decides when replication messages are sent, and runs the steady state without Python.
 
 A plain flush calls only the native ``Dispatcher``. A full flush calls ``Replicator.flush``, which also
-serves metadata, disk reads, recovery, transfers and barriers. See docs/design/replication.md.
+serves metadata, disk reads, recovery, transfers and barriers.
 """
 
 from sprawl.limits import REPLICA_FLUSH_DELAY_S, REPLICA_IDLE_TICKS

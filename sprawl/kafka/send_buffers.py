@@ -3,6 +3,8 @@
 A socket normally accepts only ``KERNEL_UNSENT_BYTES_MAX`` beyond the client's receive window, which
 is small for Kafka's Java consumer. The node then copies the rest of each response, and wakes up to
 write it in pieces.
+
+A response has at most ``KAFKA_TURN_BYTES_MAX``, which is Linux's default limit for a send buffer.
 """
 
 import fcntl

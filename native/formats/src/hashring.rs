@@ -8,6 +8,9 @@
 //! A slot's replicas are distinct, and no member gets more than `ceil((1 + ε) × fair share)` of
 //! them. Placement runs only on membership changes. The reference model is
 //! `tests/models/hashring.py`.
+//!
+//! Adding one of n members moves about 1/n of the replicas. Rendezvous and jump hashing move as
+//! few, but do not bound the load.
 
 use std::fmt;
 

@@ -12,6 +12,10 @@ append must be submitted after that is synced, and the reverse.
 
 On a full disk each thread retries its write; see ``full_disk``. The commit thread takes no other
 commit meanwhile, so the source bounds the backlog. Tasks continue, and may free space.
+
+The event loop does not submit the writes itself with Linux AIO, because ``io_submit`` can block on
+a stalled disk. An I/O error is never retried, because a later fsync would prove nothing about the
+pages that failed.
 """
 
 import asyncio

@@ -7,6 +7,9 @@ data.
 A write transaction is synced when it ends. A process opens each data file at most once. lmdb
 releases the GIL whenever it touches a page. Readahead is enabled because index values are
 contiguous runs of up to 64 KiB, which would otherwise fault once per 4 KiB.
+
+LMDB's faster sync modes are not used, because they can lose the last transaction or corrupt the
+tree.
 """
 
 import contextlib

@@ -2,6 +2,9 @@
 
 This log survives process restarts through the page cache, and is discarded after the machine
 reboots. The functions block, so do not call them on the event loop.
+
+Using the ordinary log avoids a second implementation of replication, and survives a rolling
+restart. A rollback of a virtual machine keeps the boot id, and is not detected.
 """
 
 import shutil

@@ -1,4 +1,8 @@
-//! Erases unreadable records from a batch. See `docs/design/erasure.md`.
+//! Erases unreadable records from a batch.
+//!
+//! The batch keeps its offset range and producer fields. A record below the log start offset leaves
+//! an offset gap. An expired or settled record leaves a placeholder, which readers skip, because a
+//! missing offset would look like corruption.
 use super::varint::Small;
 use super::{BatchError, Codec, HEADER_LEN, Header, RecordRef, TTL, least_ttl_s, records};
 use crate::limits::BATCH_BYTES_MAX;

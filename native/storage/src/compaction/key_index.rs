@@ -3,6 +3,9 @@
 //! An index covers one range of key hashes. It halves that range whenever it is full, and the
 //! caller repeats the scan for the rest. A record whose key is not in the index is never obsolete.
 //! Markers and aborted batches are obsolete, and their keys are ignored.
+//!
+//! A key is identified by 128 bits of its SHA-256, so a publisher cannot construct a collision with
+//! another key.
 
 use super::compact_entry;
 use crate::batch::{self, RecordRef};

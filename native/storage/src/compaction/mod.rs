@@ -1,5 +1,5 @@
-//! Key compaction: finds obsolete records and removes them from log entries. See
-//! `docs/design/compaction.md`.
+//! Key compaction: finds obsolete records and removes them from log entries.
+//! `sprawl/log/compaction/` has the rules and runs the passes.
 
 mod entry;
 mod key_index;

@@ -1,7 +1,10 @@
 //! The topics and patterns from which each default dead-letter topic or history topic receives messages.
 //!
-//! Access to a dead-letter topic depends on them; see "Dead-letter topics" in `docs/design/users.md`.
+//! Access to a dead-letter topic depends on them; see `sprawl/broker/dead_letters/protection.py`.
 //! They come from the subscriptions that exist, and from the topic's record, which outlives those.
+//!
+//! A pattern that does not end in `.dead` skips such a topic unless it also covers the sources.
+//! The caller makes no difference, because the consumers of a subscription share its messages.
 
 use super::topics::{Topic, Topics, name_hash};
 use super::{Log, TaggedValue};

@@ -2,7 +2,7 @@
 //!
 //! Readers consult [`Log::extent`] instead of the local partition, which is empty or stale if this
 //! node does not store its slot. The driver (`sprawl/cluster/reads`) sends the queued requests to
-//! the leaders and applies their responses. See `docs/design/reads.md`.
+//! the leaders and applies their responses.
 
 use super::Log;
 use super::partitions::Partitions;

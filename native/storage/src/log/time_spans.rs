@@ -1,6 +1,6 @@
 //! Tracks the largest record timestamp in the newest offsets of each led partition.
 //!
-//! The driver moves closed spans to the replicated time index. See `docs/design/time-index.md`.
+//! The driver moves closed spans to the replicated time index. See `sprawl/broker/timestamps/`.
 
 use super::Log;
 use crate::batch::Header;

@@ -1,4 +1,7 @@
-//! Measures topics for the partition and storage quotas. See `docs/design/quotas.md`.
+//! Measures topics for the partition and storage quotas.
+//!
+//! Each second, a node measures the stale topics and the next `SWEEP_PARTITIONS` other partitions,
+//! which shows the effect of retention and leader changes on idle topics.
 
 use super::topics::quota_table::{Attribution, Footprint, may_hold_dead_letters};
 use super::topics::{Topics, name_hash};

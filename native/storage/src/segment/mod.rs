@@ -8,6 +8,9 @@
 //!
 //! `schema` has the columns, `writer_properties` sets their encodings, and `write` builds the
 //! files.
+//!
+//! It uses the `parquet` crate. pyarrow would make the installation far larger, and would still
+//! need the batches decoded and sorted first.
 
 mod checksums;
 mod column_chunks;

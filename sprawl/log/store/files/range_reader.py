@@ -2,6 +2,10 @@
 
 The native reader rejects a whole span whose hash cannot be confirmed. This module recovers the
 entries of such a span that match the window index.
+
+If the device loses a write, a recycled file still holds old entries whose own checksums are valid.
+Each appended span therefore has a hash of its position and its entries' checksums. One destroyed
+entry header makes that hash incomputable.
 """
 
 from collections.abc import Iterator, Sequence

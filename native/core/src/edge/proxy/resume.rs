@@ -1,6 +1,8 @@
 //! Resumes a proxied event stream or WebSocket on another node when the upstream node fails.
 //!
 //! The client sees one response head, each message of a topic once, and no partial event or frame.
+//!
+//! A `follow=true` stream cannot be resumed, because bare batches do not name their partition.
 
 use super::retry::resume_request;
 use super::sse::EventProxy;

@@ -1,4 +1,4 @@
-//! Finds the outcomes and the history records of purged jobs. See `docs/design/erasure.md`.
+//! Finds the outcomes and the history records of purged jobs.
 
 use super::Outcome;
 use super::history::ORIGIN_HEADER;

@@ -1,4 +1,4 @@
-//! Removes the errors and results of purged jobs from the stored progress. See `docs/design/erasure.md`.
+//! Removes the errors and results of purged jobs from the stored progress.
 
 use super::Subscription;
 use super::local_partition::Unwritten;

@@ -5,6 +5,8 @@
 //! key waits for a check of its job.
 //!
 //! Job ids count towards their topic's capacity for keys, and are never evicted.
+//!
+//! A seek or a new subscription does not bring back an id that has been forgotten.
 
 use super::indexed::IndexedKeys;
 use super::job_id_table::{JobIdReload, JobIdTable};

@@ -1,4 +1,4 @@
-//! Finds the stored records that can never be read again. See `docs/design/erasure.md`.
+//! Finds the stored records that can never be read again. A full compaction erases them.
 
 use super::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::storage::Storage;

@@ -3,6 +3,9 @@
 //! A *handle* is an index into the table. A readable record counts in exactly one tier, a move
 //! between tiers leaves the totals unchanged, and records below the start offset do not count.
 //! `disk_totals`, `cloud_totals` and `expiry` maintain those totals.
+//!
+//! Handles and topic indexes are reused after a topic is purged. Code that keeps one must also keep
+//! and compare the topic id.
 
 pub(super) mod cloud_range;
 pub(super) mod cloud_totals;

@@ -3,6 +3,8 @@
 //!
 //! A node connects this to its peer links, and the simulator to its network. Anything that needs
 //! I/O or a change of roles is returned to the caller as an event.
+//!
+//! In the steady state, a commit runs no Python function on any node.
 
 use super::replicas::{CatchUpRead, Replicas};
 use super::wire::{self, Kind};

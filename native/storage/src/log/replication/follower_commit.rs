@@ -1,8 +1,8 @@
 //! Lets a follower learn of a commit one round trip before its leader could report it.
 //!
 //! With three replicas, the leader and one follower are a majority. A follower that receives the
-//! leader's synced end can therefore apply the leader's commit rule itself. These queries move no high
-//! watermark. See "Commits confirmed by a follower" in `docs/design/replication.md`.
+//! leader's synced end can therefore apply the leader's commit rule itself. These queries move no
+//! high watermark. `sprawl/broker/follower_commits.py` uses them.
 
 use super::Replication;
 use super::replicas::{Role, Stream};

@@ -5,6 +5,10 @@
 //! checkpoints, snapshots and backups carry it. See `docs/design/replication.md`.
 //!
 //! The pages of settled and replaced ranges wait for their commit here too.
+//!
+//! Three differences between replicas remain visible. A TTL ends by each replica's own clock. A
+//! leader that fails within a round trip of evicting at its disk limit loses that record. A read
+//! with `read=follower` asks no leader, so it shows that replica's lag and evictions.
 
 use super::Replication;
 use super::leadership::SlotLeader;

@@ -1,4 +1,7 @@
 //! Removes batches from memory, at its size limit or by age.
+//!
+//! Eviction takes the oldest chunk. Without a disk tier, it copies the live batches of
+//! `discard=new` topics to the head of the ring, which avoids a buffer for each topic.
 
 use super::Storage;
 use crate::envelope::{ENVELOPE_LEN, Envelope};

@@ -1,7 +1,7 @@
 //! The missing topics whose publishes wait for the coordinator to reserve their partitions.
 //!
-//! `sprawl/broker/topics/quotas.py` takes the requests, stores each result, retries the publishes,
-//! and then removes the entry.
+//! `sprawl/broker/topics/auto_creations.py` takes the requests, stores each result, retries the
+//! publishes, and then removes the entry.
 
 use crate::problem::{Code, Problem};
 use hashbrown::HashMap;

@@ -1,6 +1,9 @@
 //! A topic's TTL history, which gives each record the TTL that applied when it was appended.
 //!
 //! A record uses its own TTL, or else the topic's TTL at append time, and never expires early.
+//!
+//! A full history rejects a further change, because merging two entries would revive or delete
+//! messages.
 
 use super::Topics;
 use crate::batch;

@@ -3,6 +3,10 @@
 //! The rules are those of Kafka's KIP-890. The first batch of a transaction in a partition is accepted
 //! only if the coordinator has confirmed the transaction since the producer's last marker. A delayed
 //! batch therefore cannot reopen a transaction that has ended.
+//!
+//! A batch with idempotency keys is rejected, because an abort would leave its keys behind. A
+//! marker is appended even if it ends nothing, so that a deposed leader cannot acknowledge it. It
+//! ignores the disk limit, and also goes into a deleted topic, which may be undeleted.
 
 use super::partition::PartitionTransactions;
 use super::state::ProducerState;

@@ -1,4 +1,4 @@
-//! The transactions of each partition. See `docs/design/storage.md`.
+//! The transactions of each partition. See `docs/design/transactions.md`.
 //!
 //! | Module | Contents |
 //! |---|---|
@@ -8,6 +8,10 @@
 //! | `queries` | The last stable offset, hidden offsets and producers of a partition |
 //! | `append` | The leader's checks and writes |
 //! | `checkpoint` | Encodes the state, and advances it by a sealed window |
+//!
+//! The state follows from the committed batches and markers, so all replicas derive the same one.
+//! The last stable offset is computed on each read, and retention never passes it. Segments omit
+//! markers and aborted records, so the state does not grow with the cloud tier.
 
 mod aborted;
 mod append;

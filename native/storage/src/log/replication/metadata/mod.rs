@@ -1,8 +1,13 @@
 //! Copies each slot's metadata to the nodes that do not store the slot.
 //!
-//! Metadata is the topic records and the subscription records that [`is_metadata_key`] selects.
-//! The slot's log is authoritative. Other nodes subscribe to its leader, and keep what they receive
-//! as *local records* in their own log. See `docs/design/metadata.md`.
+//! Metadata is the topic records and the subscription records that [`is_metadata_key`] selects. The
+//! slot's log is authoritative. Other nodes subscribe to its leader, and keep what they receive as
+//! *local records* in their own log. See `docs/design/cluster.md`.
+//!
+//! A subscriber sends a digest of its copy after every epoch change and reconnect. The leader
+//! confirms it or sends all of the slot's records, and then sends changes. A record that is missing
+//! from a full update was deleted. A snapshot includes the metadata, so a replica never needs the
+//! broadcast to lead.
 
 pub(super) mod local_records;
 pub(super) mod missing_topics;
