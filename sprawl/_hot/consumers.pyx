@@ -2,7 +2,7 @@
 """Drives the native consumer queues: passes requests in, and performs the events that result.
 
 A job on a subscription that this node serves alone runs no Python. The other work is passed to the
-``LiveSubscription`` that owns the queue. See docs/design/consumer-queue.md.
+``LiveSubscription`` that owns the queue. See docs/design/delivery.md.
 """
 
 from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, read_clock

@@ -2,7 +2,7 @@
 """Passes replies to the requesters that wait for them, and serves those waits over HTTP.
 
 A reply that arrives in an ack and finds its requester waiting runs no Python. ``ReplyStore`` holds
-the others. See "Replies" in docs/design/delivery.md.
+the others.
 """
 
 from sprawl._hot.timing cimport SECOND_NS

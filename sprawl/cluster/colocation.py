@@ -1,4 +1,8 @@
-"""Chooses preferred leaders that put a subscription's owner on the leader of its partitions."""
+"""Chooses preferred leaders that put a subscription's owner on the leader of its partitions.
+
+A subscription of one partition can always be colocated with three storage nodes, in about 95% of
+the cases with six, and in about 60% with twelve.
+"""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,4 +1,8 @@
-"""Run one transaction for a group of requests: begin, reserve the keys, append, and commit."""
+"""Run one transaction for a group of requests: begin, reserve the keys, append, and commit.
+
+If the nodes follow each other's slots, as any three do, that takes one round trip to reserve keys,
+one to append, and two to decide and mark. Otherwise each of these steps takes one more.
+"""
 
 import asyncio
 import secrets

@@ -1,4 +1,4 @@
-"""Job batches: sets of jobs that a final job follows; see docs/design/job-batches.md.
+"""Job batches: sets of jobs that a final job follows; see docs/design/outcomes.md#job-batches.
 
 | Module | Job |
 |---|---|

@@ -2,6 +2,8 @@
 
 The transactional id is in the job batch's slot. The job batch's record names it, and precedes the
 decision in that slot's log. Any later leader therefore finds both, and knows whether the jobs exist.
+
+A backup pauses commits, so it has a final job if and only if it has the decision.
 """
 
 import secrets

@@ -1,6 +1,10 @@
 """The legacy API's subscriptions, which acknowledge on send and expire after an idle hour.
 
 A change is durable on return.
+
+A group's committed offsets are separate from its shared subscription, because one member's commit
+would otherwise settle another's messages. They set where it starts. A reset moves it, but a commit
+does not.
 """
 
 from contextlib import nullcontext, suppress

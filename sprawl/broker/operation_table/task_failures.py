@@ -1,4 +1,9 @@
-"""Count the failures of tasks in the histories that one node leads. See docs/design/outcomes.md."""
+"""Count the failures of tasks in the histories that one node leads.
+
+Each leader counts entries of the key index, and returns only hashes, counts and the position of
+each group's newest record. The receiving node reads those records with the caller's rights, and
+omits the text of a purged job.
+"""
 
 import asyncio
 from contextlib import aclosing

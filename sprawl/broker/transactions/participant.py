@@ -1,4 +1,9 @@
-"""This node as the leader of partitions and consumer groups that take part in transactions."""
+"""This node as the leader of partitions and consumer groups that take part in transactions.
+
+Partitions are identified by topic id. A deleted topic gets its marker, so that an undelete restores
+it with the right decision, and a new topic with the same name gets none. The limits on offsets are
+checked before they become pending, so applying a marker cannot fail.
+"""
 
 import time
 from collections import OrderedDict

@@ -2,6 +2,9 @@
 
 A reservation says only that a transaction may commit the key. That transaction's coordinator knows whether
 it did. A key is reserved again only after that is ruled out, so its latest reservation is the one that counts.
+
+A restore from the bucket drops the keys whose messages were not uploaded, so that a retry stores
+those again.
 """
 
 import struct

@@ -9,6 +9,10 @@ A transition returns the next record, returns the same object for a repeated req
 - make a record durable before it responds or sends markers;
 - call ``complete`` only after all markers are durable;
 - confirm that it is still the coordinator before it reports a result without a write.
+
+A record keeps the producer's previous epoch until the next transaction begins, so that a client can
+repeat EndTxn or InitProducerId. EndTxn needs only the producer id and epoch, so another process can
+commit, as Flink does after a restart.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

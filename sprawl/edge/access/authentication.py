@@ -2,6 +2,9 @@
 
 Only the node that holds the client's socket authenticates it and applies its quotas. The principal
 reaches other nodes in the record that opens a forwarding stream, which a client cannot write to.
+
+A stream without a principal is authenticated like a direct client, unless it also has no client
+address. That marks a node's own request, which has all rights.
 """
 
 import asyncio

@@ -2,7 +2,10 @@
 //!
 //! `search` reads the positions that the indexes name, and `record` interprets what is stored there.
 //! `failures` counts the failures of tasks in the same indexes.
-//! `sprawl/broker/search/` does the I/O. See "Finding a job" in `docs/design/delivery.md`.
+//! `sprawl/broker/search/` does the I/O.
+//!
+//! These are ordinary records of topics, so they need no replication, backup, erasure or disk budget of their
+//! own, and a subscription without a history stores nothing for a job.
 
 mod failures;
 mod record;

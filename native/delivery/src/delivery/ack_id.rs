@@ -2,6 +2,8 @@
 //!
 //! Any node with the cluster's keys can verify an ack id without having issued it. The signature is
 //! SipHash-2-4. The layout is in `docs/design/formats.md`.
+//!
+//! A 64-bit signature suffices, because an id only affects a subscription that the caller can already use.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

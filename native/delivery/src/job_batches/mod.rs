@@ -1,5 +1,5 @@
 //! Job batches: sets of jobs whose outcomes are counted, and a final job that follows them. They are
-//! unrelated to the record batches of `batch`. See `docs/design/job-batches.md`.
+//! unrelated to the record batches of `batch`. See `docs/design/outcomes.md#job-batches`.
 //!
 //! One submission is a *tree*: a job batch and those that are nested in it. Its slot stores all of it.
 //!

@@ -1,7 +1,10 @@
-//! The hash by which the key index counts the failures of tasks. See `docs/design/outcomes.md`.
+//! The hash by which the key index counts the failures of tasks.
 //!
 //! From the highest bits down, it has a constant, a hash of the task, a hash of the error's group, and the
 //! outcome. All failures are therefore adjacent in the index, and can be counted without reading a record.
+//!
+//! The four parts have 32, 32, 62 and 2 bits. The report of failures needs no counters of its own, because
+//! the index follows the history through failovers, tiers and backups.
 
 use super::JobHeaders;
 use std::ops::RangeInclusive;

@@ -3,6 +3,9 @@
 //! Markers alone do not suffice, because the record that names an uploaded one may itself have been replaced
 //! and removed before its upload. One pass therefore finds each job's last replacement, and a second pass the
 //! earlier records with its id.
+//!
+//! The bucket stores no replaced ranges, because one could list a record whose replacement was never
+//! uploaded.
 
 use crate::batch;
 use crate::disk::{Corruption, for_each_batch};

@@ -1,4 +1,8 @@
 //! Serves `GET /v1/topics/{topic}/messages` as a page, a long poll or a stream.
+//!
+//! A stream on a missing topic waits for its first message, so that subscribers can start first without a GET
+//! creating the topic. A stream reports removed offsets as a gap, because a 410 would stop an `EventSource`
+//! permanently. A binary stream has no framing for that, and only its offsets jump.
 
 use crate::edge::connection::{PendingRead, Step};
 use crate::edge::request::exchange::Exchange;

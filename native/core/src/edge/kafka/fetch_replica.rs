@@ -1,4 +1,6 @@
 //! Decides which replica serves a partition to a consumer that has a rack (KIP-392).
+//!
+//! Unlike in Kafka, a follower rejects a Fetch without a rack.
 
 use super::error::ErrorCode;
 use super::partition::{led_partition, require_leader};

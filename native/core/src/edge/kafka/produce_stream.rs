@@ -1,6 +1,8 @@
 //! Parses a large Produce request as it arrives, so that only its current batches are buffered.
 //!
 //! The batches are appended as a series of smaller requests, whose results form one response.
+//!
+//! If the request is interrupted, its complete batches may be stored, as when a response is lost.
 
 use super::partition::resolve_name;
 use super::produce::{self, BatchResult, Request};

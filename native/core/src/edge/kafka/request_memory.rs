@@ -1,5 +1,9 @@
 //! Charges a connection's large requests to the node's memory budgets. A request that does not fit
 //! waits, with the rest of its bytes in the socket.
+//!
+//! Separate budgets cover the missing input of a request, the requests that are being served, and Fetch
+//! requests that wait for records. A request with an input permit can always be completed, so partial
+//! requests cannot deadlock. Produce needs no other permit.
 
 use super::step::Step;
 use crate::edge::Edge;

@@ -1,8 +1,8 @@
 //! The SQS JSON API, as a translation to and from the HTTP API on the client's own connection.
 //!
-//! The server hands each SQS request to the driver. For the actions on messages, a [`Gateway`]
-//! then replaces it with publishes, pulls or acks, and translates their responses. Routing, rights
-//! and quotas therefore have no second implementation. See `docs/design/sqs.md`.
+//! The server hands each SQS request to the driver. For the actions on messages, a [`Gateway`] then replaces
+//! it with publishes, pulls or acks, and translates their responses. Routing, rights and quotas therefore
+//! have no second implementation. See `docs/design/http.md#sqs-gateway`.
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -1,9 +1,9 @@
 //! The consumers of a node's subscriptions: the order in which they wait, and the sequence
 //! "acknowledge, lease, commit, respond" of each request.
 //!
-//! [`ConsumerQueues`] does no I/O. Its driver passes in requests, notifications and the time, and
-//! performs the [`Event`]s that result. Start with `requests`, then read `queue`, which serves the
-//! waiting requests of one subscription, and `commits`. See `docs/design/consumer-queue.md`.
+//! [`ConsumerQueues`] does no I/O. Its driver passes in requests, notifications and the time, and performs
+//! the [`Event`]s that result. Start with `requests`, then read `queue`, which serves the waiting requests of
+//! one subscription, and `commits`. See `docs/design/delivery.md#persistence`.
 
 mod acks;
 mod commits;

@@ -1,4 +1,7 @@
 //! The delivery counts of a record, and what is known about its latest attempts.
+//!
+//! A prefetched lease that expires before its start is refunded. The next consumer must then confirm its
+//! start, so a record that crashes its consumers runs unconfirmed at most once.
 
 use super::Policy;
 

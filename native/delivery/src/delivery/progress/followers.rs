@@ -6,6 +6,9 @@
 //!
 //! In a FIFO queue, the blocker is *withheld* while a follower is leased. All leases of a key therefore
 //! belong to one receive.
+//!
+//! Version 0.7.0 can read such progress, but would lease a blocker beside its followers. A receive therefore
+//! leases followers only from feature level 14.
 
 use super::{Attempts, KeyOrder, Open, OpenRecords, Origin, Policy, Progress, Status};
 use crate::limits::SUBSCRIPTION_OPEN_MAX;

@@ -1,4 +1,6 @@
 //! The records that wait for a retry outside the open records. See `parking`.
+//!
+//! Each takes about 50 bytes of memory, or 80 with a key.
 
 use super::attempt_counts::Attempts;
 use super::key_order::KeyOrder;

@@ -1,4 +1,8 @@
 //! Gives idle consumers time to take a burst before `drop_oldest` discards any of it.
+//!
+//! `drop_oldest` keeps the newest `max_in_flight` unsettled records, delivered or not. Counting only the
+//! delivered ones would never let a slow consumer catch up. Without a grace period, a burst would therefore
+//! be dropped even if the consumers keep up.
 
 use crate::delivery::progress::{Policy, Progress};
 use crate::log::Log;

@@ -3,6 +3,10 @@
 //! When a consumer dies, all its leases time out and the broker cannot tell which message was the cause. A record that is left
 //! with one attempt by a timeout becomes a *suspect*, unless its lease was not started. Suspects are delivered one at a time, so
 //! each fails or succeeds on its own. Other records are not delayed.
+//!
+//! If a last attempt times out together with an earlier delivery, it is repeated once as a suspect, so no
+//! record runs more than `max_attempts` + 1 times. Suspects are not persisted, and this rule identifies them
+//! again after a restart. Neither rule applies with `max_attempts: 1`.
 
 use super::PartitionId;
 use super::partitions::Partitions;

@@ -17,6 +17,10 @@
 //! | `partitions` | Empty | Its slots | Its slots |
 //!
 //! The key [`ALL_KEYS`] stands for restored copies whose keys are unknown until a replay.
+//!
+//! Locks are not persisted. A new owner restores those of the copies from their leases. For delayed messages,
+//! it changes an epoch whenever it may have lost a request. Each shard then withholds the keyed messages of
+//! grown topics until all partitions have reported their leased keys.
 
 use super::PartitionId;
 use super::partitions::Partitions;

@@ -1,8 +1,11 @@
 //! Leases records in the tick that appends them, so that one commit covers a job and its lease.
 //!
-//! The progress then refers to records that no reader can see yet. A scan would take them for lost,
-//! so the partition is neither scanned nor expired until they are visible. The caller must withhold
-//! the messages until then. See "One commit per job" in `docs/design/consumer-queue.md`.
+//! The progress then refers to records that no reader can see yet. A scan would take them for lost, so the
+//! partition is neither scanned nor expired until they are visible. The caller must withhold the messages
+//! until then. See `docs/design/delivery.md#one-commit-per-job`.
+//!
+//! Only a plain queue qualifies. `fair`, `drop_oldest`, suspects and added partitions can settle or reorder
+//! records, and a transaction in the partition may still abort.
 
 use super::Subscription;
 use super::local_partition::{Source, Uncommitted};

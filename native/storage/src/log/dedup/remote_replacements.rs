@@ -3,7 +3,11 @@
 //!
 //! The driver (`sprawl/broker/idempotency/remote_replacements.py`) sends each [`RemoteRequest`] to a
 //! partition's leader, which serves it with the methods here. No request is stored, because a subscription
-//! repeats it before it delivers. See "Replacing across partitions" in `docs/design/delivery.md`.
+//! repeats it before it delivers.
+//!
+//! A replacement names a moved record in its marker, so no clocks are compared. It cannot name the copies,
+//! because the deduplication index may have forgotten a dead job. A copy and a replacement therefore each
+//! check for the other before they are delivered, and whichever checks second finds the first.
 
 use super::key_shard::DedupEntry;
 use super::originals::KeyResolver;

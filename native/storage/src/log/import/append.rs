@@ -1,4 +1,7 @@
-//! Appends imported entries to a partition of a mirror topic. See `docs/design/mirror.md`.
+//! Appends imported entries to a partition of a mirror topic.
+//!
+//! A rejected import stores nothing, but a failover can keep a prefix of an unacknowledged one. The topic's
+//! own limits on sizes and timestamps do not apply, and `LogAppendTime` does not replace the timestamps.
 
 use super::{Import, ImportEntry, Origins};
 use crate::batch;

@@ -1,4 +1,7 @@
 //! Groups imported records into batches, and covers the offsets between batches with gap entries.
+//!
+//! A batch's checksum proves that no record inside it was lost, so the gaps inside need no entries. A gap
+//! entry is a control batch without records. Readers treat both kinds of gap as hidden offsets.
 
 use crate::batch::{self, BatchError, Builder, Codec, RECORD_BYTES_MAX, Record};
 use crate::envelope::{FLAG_CONTROL, FLAG_IMPORTED, FLAG_PLAIN, FLAG_TRANSACTIONAL};

@@ -1,4 +1,16 @@
-//! Converts the body of an import request to log entries, and appends them. See `docs/design/mirror.md`.
+//! Converts the body of an import request to log entries, and appends them.
+//!
+//! An import is `POST /v1/topics/NAME/messages?partition=N` with the content type
+//! `application/vnd.sprawl.import+msgpack`. It is routed, throttled and acknowledged like a publish. The body
+//! is MessagePack, which a Python copier encodes in one native call:
+//!
+//! ```text
+//! [expected end, start offset, end offset, codec, [[offset, timestamp ms, key, value, headers], ...]]
+//! ```
+//!
+//! The codec is Kafka's number of the compression to store. Offsets ascend, and the list may be empty. The
+//! key, the value and the headers may be nil, and a header is `[name, value]`. See
+//! `docs/design/kafka.md#mirror-topics`.
 
 mod append;
 mod entries;

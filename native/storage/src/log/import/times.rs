@@ -2,6 +2,9 @@
 //!
 //! Delays and TTLs count from the append time, which a Kafka fetch does not have. The source
 //! therefore adds this header for a copier, and the import converts it back. It is never stored.
+//!
+//! Its value is `sprawl-times=`, followed by the due time and the expiry time as big-endian 64-bit
+//! milliseconds.
 
 use crate::batch::{BatchError, Builder, Record, RecordRef};
 use crate::delay;

@@ -3,6 +3,10 @@
 //! They are stored and replicated like settled ranges, but each page has a fixed block of offsets, so the
 //! leader can rewrite a page while an earlier version waits for its commit. The leader also notes which
 //! records have started. It adds the other replaced ones to the settled ranges, which frees their space.
+//!
+//! Starts are known only in memory and for one epoch. A record whose start is unknown is not removed. A crash
+//! between a replacing record and its page affects only an unacknowledged publish, and the retry or the first
+//! scan of that record writes the page again.
 
 mod leader;
 

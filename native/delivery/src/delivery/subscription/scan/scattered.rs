@@ -3,6 +3,9 @@
 //! An indexed record is sliced from its batch in memory, or read alone from the log files. Any other
 //! record needs its whole batch or page. Either read also fetches the records that are likely to
 //! follow, into the subscription's cache.
+//!
+//! Compressed batches and the cloud tier have no record positions. Their cost per record grows with the part
+//! of the log over which the next records are scattered.
 
 use super::{Found, Scan};
 use crate::batch;

@@ -1,4 +1,8 @@
 //! Applies the delivery rules of SQS queues, and leases several records of a key to a receive from a FIFO queue.
+//!
+//! A FIFO queue's delay is applied here and is not stored in each message, because a change of the setting
+//! would then reorder a group. In a standard queue, a late ack of any delivery settles the record. Otherwise
+//! a job that outlasts its visibility timeout would run forever.
 
 use super::{Scan, Unwritten, key_hash};
 use crate::batch::RecordRef;
