@@ -144,7 +144,7 @@ MIRROR_ERROR_LENGTH_MAX: Final = 1_000
 MIRROR_RECORDS_MAX: Final = 200_000
 # Largest offset. Batches store offsets as signed 64-bit integers.
 OFFSET_MAX: Final = (1 << 63) - 1
-# Leased messages per subscription and partition, and the default of `max_in_flight`.
+# Leased messages per subscription and partition: the highest `max_in_flight`.
 SUBSCRIPTION_LEASES_MAX: Final = 50_000
 SUBSCRIPTION_LEASES_DEFAULT: Final = 20_000
 # Keys of a subscription that are paused or have their own limits.
