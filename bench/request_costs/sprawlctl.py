@@ -1,16 +1,20 @@
 """The commands of ``sprawlctl``. They run in this process, so the times exclude Python's startup."""
 
+import os
+import signal
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from threading import Timer
 from typing import Final
 
 import click
 import orjson
 
-from bench.api_node import ApiNode
+from bench.api_node import TIMEOUT_S, ApiNode
 from bench.request_costs.objects import JOB, Objects
 from bench.request_costs.timing import (
     NEEDS_BUCKET,
@@ -122,7 +126,15 @@ def _commands(group: click.Group, path: str) -> Iterator[str]:
             yield from _commands(command, own)
 
 
-def _run(words: list[str], output: Path) -> None:
+def _run(words: list[str], output: Path) -> float:
+    # A command that hangs gets Ctrl-C, and fails with status 130.
+    (interrupt := Timer(TIMEOUT_S, os.kill, (os.getpid(), signal.SIGINT))).start()
     with output.open("w") as file, redirect_stdout(file), redirect_stderr(file):
-        status = main(words)
+        started_s = time.perf_counter()
+        try:
+            status = main(words)
+            latency_s = time.perf_counter() - started_s
+        finally:
+            interrupt.cancel()
     assert status == 0, (status, output.read_text())
+    return latency_s
