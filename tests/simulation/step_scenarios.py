@@ -8,6 +8,7 @@ from random import Random
 from typing import Final
 from unittest.mock import patch
 
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.steps import store
 from sprawl.broker.steps.cleaner import StepCleaner
 from sprawl.broker.steps.service import Steps
@@ -231,6 +232,21 @@ def new_jobs_need_no_search(nodes: SimulatedNodes, _: Path, count: int) -> None:
     assert list(map(queue.replay, jobs)) == [["a"]] * 3
 
 
+def cancelled_request_delays_no_other(nodes: SimulatedNodes, _: Path) -> None:
+    """A request is cancelled while it waits for a commit, and the idle node has no later commit."""
+    queue = _Queue(nodes)
+    job = queue.start()
+    write = {"kind": "step", "name": "a", "value": {"json": 1}}
+    for fields in {"after": 0}, {"write": [write]}:
+        body = {"jobs": [{"ack_id": job["ack_id"], **fields}]}
+        with patch.object(DiskWaits, "synced", side_effect=asyncio.CancelledError):
+            queue.deployment.try_once("POST", f"{_WORK}:steps", queue.node, 1, json=body)
+        time.sleep(30)
+        started_s = time.monotonic()
+        assert queue.send(job, after=0)["result"] == "ok"
+        assert time.monotonic() - started_s < 0.1
+
+
 def steps_drain_a_full_disk(nodes: SimulatedNodes, _: Path) -> None:
     """A backlog fills the disk. Its jobs still store their steps, and so can finish."""
     queue = _Queue(nodes, _SMALL_DISK)
@@ -315,6 +331,7 @@ STEP_SCENARIOS: Final = {
             large_step_log_is_moved,
             largest_step_log_reaches_every_node,
             unreadable_steps_do_not_run_again,
+            cancelled_request_delays_no_other,
             steps_drain_a_full_disk,
             restore_from_the_bucket_follows_the_cleaner,
             restore_wakes_a_signalled_job,

@@ -164,7 +164,8 @@ class StepStore:
         """Wait until the entries of some logs are durable. Raises Timeout or Unavailable."""
         marks = pending_marks(logs)
         try:
-            await self._disk.synced(max(marks.values(), default=0))
+            if any(marks.values()):
+                await self._wait_for_commit()
         except SprawlError:
             for log in marks:
                 self.table.forget(log)
@@ -177,12 +178,16 @@ class StepStore:
         if not self._is_owner(self.live):
             raise not_leader_error()
 
+    async def _wait_for_commit(self) -> None:
+        # A cancelled request leaves its mark behind. Only the next write would end a wait for that one.
+        await self._disk.synced(self._engine.mark())
+
     async def _find_newest(self, job_id: str) -> int | None:
         """Return the offset of a job's newest record, if it has one."""
         if self.table.unsettled_mark is None:
             self.table.unsettled_mark = self._engine.mark()
         if mark := self.table.unsettled_mark:
-            await self._disk.synced(mark)
+            await self._wait_for_commit()
             if self.table.unsettled_mark == mark:
                 self.table.unsettled_mark = 0
         if self._engine.topic_id_and_partitions(self.topic) is None:
@@ -256,7 +261,7 @@ class StepStore:
                 if is_last:
                     log.chain, log.mark = chain, self._engine.mark()
                     return
-                await self._disk.synced(self._engine.mark())
+                await self._wait_for_commit()
                 # Without a disk, that wait returns at once.
                 await asyncio.sleep(0)
 
