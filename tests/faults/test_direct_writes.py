@@ -7,9 +7,10 @@ import pytest
 from tests.faults.churn import VOLUME_BYTES
 from tests.faults.faults import DiskFull, Kill9, PowerCut, SyscallError
 from tests.faults.harness import FORM, Harness, per_form
-from tests.faults.stored_log import traced_paths
+from tests.faults.stored_log import log_files, traced_paths
 from tests.faults.workload import Workload
 from tests.faults.write_ahead import begin_writing_ahead, wait_for_write_ahead
+from tests.models.log_files import find_extents
 from tests.support.system.volume import Volume
 
 pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600)]
@@ -77,6 +78,26 @@ def test_a_sync_that_finds_the_disk_full_is_retried_after_a_write_ahead(harness:
     workload.wait_for(8)
     # The restart reads from the files what the node had in memory.
     with Kill9(harness.history).active(harness.node):
+        harness.node.start()
+    verify(harness, workload)
+
+
+@pytest.mark.P5
+@pytest.mark.needs("strace")
+def test_an_abandoned_write_ahead_leaves_nothing_beyond_its_file(harness: Harness) -> None:
+    """An erasure overwrites only the preallocated range."""
+    workload, trace = begin_writing_ahead(harness, "small-direct-files"), harness.folder / "trace"
+    paths = [log_files(harness.directory)[0].with_name(f"{one:020}") for one in range(1, 80)]
+    with SyscallError(harness.history, trace, "fdatasync", "ENOSPC", "2+3", paths).active(
+        harness.node
+    ):
+        workload.wait_until(lambda: trace.read_text().count("INJECTED") >= 8)
+    workload.wait_for(4)
+    with Kill9(harness.history).active(harness.node):
+        # The last files may have a write in progress.
+        for path in log_files(harness.directory)[:-3]:
+            ends = [one.end_offset for one in find_extents(path.read_bytes())]
+            assert path.stat().st_size <= max([2 << 20, *ends]), path
         harness.node.start()
     verify(harness, workload)
 

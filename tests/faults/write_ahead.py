@@ -8,9 +8,9 @@ from tests.faults.io_shim import LOG_FILES, IoFault
 from tests.faults.workload import Workload
 
 
-def begin_writing_ahead(harness: Harness) -> Workload:
+def begin_writing_ahead(harness: Harness, program: str = "direct-writes") -> Workload:
     """Start a node with direct writes and slow syncs, and return once it has written ahead."""
-    harness.node.program = "direct-writes"
+    harness.node.program = program
     harness.node.settings |= IoFault("slow-sync", LOG_FILES).build_environment(harness.folder)
     workload = harness.begin(body_bytes=1 << 20, producers=4, readers=0, answer_s=5)
     wait_for_write_ahead(harness, workload)

@@ -124,7 +124,11 @@ impl FileWriter {
     /// Abandons the started extent, if there is one. Its requests could overwrite any later write.
     fn cancel_started(&mut self) -> Result<()> {
         match (self.started.take(), &mut self.direct) {
-            (Some(_), Some(direct)) => direct.cancel(),
+            (Some(_), Some(direct)) => {
+                let waited = direct.cancel();
+                // Its data may lie beyond the preallocated range, where no erasure would find it.
+                self.file.set_len(self.offset).and(waited)
+            }
             _ => Ok(()),
         }
     }

@@ -56,6 +56,12 @@ PROGRAMS: Final = {
         "from sprawl.log.store.files.write_policy import WritePolicy; "
         "WritePolicy.choose_direct_io = lambda _: True"
     ),
+    # The same, with log files of 2 MiB.
+    "small-direct-files": _patched(
+        "import sprawl.limits; sprawl.limits.LOG_FILE_BYTES_MAX = 2 << 20; "
+        "from sprawl.log.store.files.write_policy import WritePolicy; "
+        "WritePolicy.choose_direct_io = lambda _: True"
+    ),
     # Writes every other log file with direct I/O, starting with the first.
     "mixed-writes": _patched(
         "from itertools import cycle; from sprawl.log.store.files.write_policy import WritePolicy; "
