@@ -101,7 +101,7 @@ class Describer:
                 return self._class(definition)
             case griffe.Function():
                 return self._function(definition.name, definition)
-        value = self._type(definition, definition.value)
+        value = self._type(definition, definition.value).replace("'", '"')
         signature = textwrap.fill(
             f"type {definition.name} = {value}", WIDTH, subsequent_indent="    "
         )
