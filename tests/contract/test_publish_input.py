@@ -5,6 +5,9 @@ import uuid
 
 import pytest
 
+from sprawl.cli.ctl.messages.message_json import parse_message
+from sprawl.client import Outgoing
+
 NDJSON = {"Content-Type": "application/x-ndjson"}
 EVENTS = [b'{"id":1,"type":"click"}', b'{"id": 2, "payload": {"x": "\\u00e9"}}', b"[3]"]
 
@@ -69,6 +72,12 @@ def test_a_pulled_message_that_is_published_again_is_not_a_duplicate(http, path)
     http.put(f"/v1/subscriptions/{topic}", json={"topics": [topic], "from": "earliest"})
     (pulled,) = http.post(f"/v1/subscriptions/{topic}:pull", json={"wait_s": 30}).json()["messages"]
     assert pulled["original_idempotency_key"] == "job"
+    assert "redelivered" not in pulled
+    release = {"ack_ids": [pulled["ack_id"]], "untried": True, "delay_s": 0}
+    http.post(f"/v1/subscriptions/{topic}:nack", json=release)
+    (pulled,) = http.post(f"/v1/subscriptions/{topic}:pull", json={"wait_s": 30}).json()["messages"]
+    assert (pulled["attempt"], pulled["redelivered"]) == (1, True)
+    assert parse_message(json.dumps(pulled).encode(), Outgoing(data=b"")).data == b"a"
     for copy in (pulled, *[pulled | {"idempotency_key": "own"}] * 2):
         results(http.post(path, json=copy, headers=NDJSON))
     assert [one["payload"] for one in stored(http, path)] == ["a"] * 3

@@ -109,6 +109,9 @@ class _MessageObject(msgspec.Struct, forbid_unknown_fields=True):
     lease_until: object = UNSET
     ack_id: object = UNSET
     job_id: object = UNSET
+    redelivered: object = UNSET
+    confirm_start: object = UNSET
+    reply_in_ack: object = UNSET
     original_idempotency_key: object = UNSET
     original_idempotency_key_base64: object = UNSET
     expires: Annotated[datetime, msgspec.Meta(tz=True)] | UnsetType = UNSET
@@ -118,7 +121,8 @@ _DECODER: Final = msgspec.json.Decoder(_MessageObject)
 # The fields that a node adds to a message that it returns. The first four are always present.
 _ASSIGNED_FIELDS: Final = (
     "id", "partition", "offset", "timestamp", "topic", "attempt", "lease_until", "ack_id", "expires",
-    "original_idempotency_key", "original_idempotency_key_base64", "job_id",
+    "original_idempotency_key", "original_idempotency_key_base64", "job_id", "redelivered",
+    "confirm_start", "reply_in_ack",
 )  # fmt: skip
 
 
