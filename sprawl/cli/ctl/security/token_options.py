@@ -67,6 +67,10 @@ def _parse_expiry(
     text, now_s = bare_time(clean_value(text)), time.time()
     if text.lower() == "never":
         return 0
+    if re.fullmatch(r"20[2-9]\d", text):
+        raise click.BadParameter(
+            f"{text!r} is ambiguous; write {text}-01-01, or {text}s for seconds"
+        )
     try:
         at_s = parse_time(text) if re.match(r"\d{4}-", text) else now_s + parse_seconds(text)
     except ValueError:
