@@ -77,7 +77,7 @@ def test_a_pulled_message_that_is_published_again_is_not_a_duplicate(http, path)
     http.post(f"/v1/subscriptions/{topic}:nack", json=release)
     (pulled,) = http.post(f"/v1/subscriptions/{topic}:pull", json={"wait_s": 30}).json()["messages"]
     assert (pulled["attempt"], pulled["redelivered"]) == (1, True)
-    assert parse_message(json.dumps(pulled).encode(), Outgoing(data=b"")).data == b"a"
+    assert parse_message(json.dumps(pulled).encode(), Outgoing(data=b"")).data == "a"
     for copy in (pulled, *[pulled | {"idempotency_key": "own"}] * 2):
         results(http.post(path, json=copy, headers=NDJSON))
     assert [one["payload"] for one in stored(http, path)] == ["a"] * 3
