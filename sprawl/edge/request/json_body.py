@@ -56,7 +56,7 @@ def convert[T](value: object, model: type[T], pointer: str = "") -> T:
     try:
         return msgspec.convert(value, prepared(model))
     except msgspec.ValidationError as error:
-        info = inspect.type_info(model)
+        info = _without_metadata(inspect.type_info(model))
         if not _is_too_long(value, info):
             # msgspec reports the path only as text and omits map keys, so find the invalid child.
             for child in _children(value, _unwrap_type(model), pointer):
@@ -158,7 +158,7 @@ def _validate[T](document: object, model: type[T], pointer: str = "") -> tuple[o
 
 def _whole_floats_to_integers(value: object, info: inspect.Type) -> object:
     """Replace the whole floats in those places of ``value`` where ``info`` expects an integer."""
-    if isinstance(info, inspect.UnionType):
+    if isinstance(info := _without_metadata(info), inspect.UnionType):
         for member in info.types:
             value = _whole_floats_to_integers(value, member)
     elif isinstance(info, inspect.IntType) and isinstance(value, float):
@@ -174,6 +174,11 @@ def _whole_floats_to_integers(value: object, info: inspect.Type) -> object:
             if field.encode_name in value
         }
     return value
+
+
+def _without_metadata(info: inspect.Type) -> inspect.Type:
+    """Strip the wrapper that a description adds."""
+    return info.type if isinstance(info, inspect.Metadata) else info
 
 
 def _parse_optional(body: bytes) -> object:
@@ -234,7 +239,7 @@ def _is_too_long(value: object, info: inspect.Type) -> TypeGuard[Sized]:
 
 def _describe_type(info: inspect.Type) -> str:
     """Describe the values that a type accepts."""
-    if isinstance(info, inspect.UnionType):
+    if isinstance(info := _without_metadata(info), inspect.UnionType):
         return " or ".join(map(_describe_type, info.types))
     if isinstance(info, inspect.LiteralType):
         return f"one of {', '.join(map(str, info.values))}"

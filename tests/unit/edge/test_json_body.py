@@ -7,6 +7,7 @@ import pytest
 
 from sprawl.edge.request.json_body import decode, decode_fields, nesting_depth
 from sprawl.edge.schemas.requests import Ack, Pull, Seek, SubscriptionConfig, TopicConfig
+from sprawl.edge.schemas.schedules import ScheduleRequest
 from sprawl.errors import InvalidRequest
 from sprawl.limits import COLD_BODY_BYTES_MAX, PULL_MESSAGES_MAX
 
@@ -73,3 +74,9 @@ def test_the_values_of_large_results_are_not_built():
 
 def test_nesting_depth():
     assert [nesting_depth(one) for one in (1, [], [1, {}], {"a": [[], [{}]]})] == [0, 1, 2, 4]
+
+
+def test_a_field_with_a_description_is_validated_like_any_other():
+    assert decode(b'{"topic":"t","every_s":60.0}', ScheduleRequest).every_s == 60
+    with pytest.raises(InvalidRequest, match="/every_s must be an integer"):
+        decode(b'{"topic":"t","every_s":0}', ScheduleRequest)
