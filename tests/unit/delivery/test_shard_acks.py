@@ -22,7 +22,7 @@ def forwarded_counts(log: ShardedLog) -> list[int]:
 async def test_plain_ack_body_is_split_among_the_leaders(log: ShardedLog) -> None:
     await filled(log, "a1", "b1", "c1")
     a, b, c = (message["ack_id"] for message in await log.pull())
-    body = json.dumps({"ack_ids": [c, c[::-1], a, b, c]}).encode()
+    body = json.dumps({"ack_ids": [c, "x" + c[1:], a, b, c]}).encode()
     delivery, connection = log.owner.all, PlainConnection()
     server = HttpConsumers(
         delivery.queues,
