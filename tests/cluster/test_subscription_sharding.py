@@ -9,7 +9,7 @@ from tests.support.polling import until
 pytestmark = [pytest.mark.long, pytest.mark.timeout(400)]
 
 DROPPED = "Dropped the local copy"
-POSTPONED = "job cluster.drop-surplus failed and will be retried"
+POSTPONED = "task cluster.drop-surplus failed and will be retried"
 
 
 def test_slots_are_dropped_only_after_sharding_has_been_retried(nodes, tmp_path):

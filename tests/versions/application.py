@@ -34,7 +34,8 @@ def test_every_module_of_the_wheel_imports():
     assert sys.version_info[:2] == (3, 15)
     assert Path(sprawl.__file__).is_relative_to(sys.prefix) and not backend.IS_NATIVE
     for module in pkgutil.walk_packages(sprawl.__path__, "sprawl."):
-        if "gevent" not in module.name:
+        # sprawlctl imports its bucket commands only after it has found the node's package.
+        if "gevent" not in module.name and not module.name.endswith(".bucket_commands"):
             importlib.import_module(module.name)
 
 
